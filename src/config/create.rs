@@ -1,4 +1,5 @@
-//! `create_topics` of a Kafka sink and `create` of a RabbitMQ one: how to make what events need and is missing.
+//! Parses `create_topics` of a Kafka sink and `create` of a RabbitMQ sink. With these settings, a sink creates the
+//! topics, exchanges and queues that its events need and that do not exist yet.
 
 use std::collections::BTreeMap;
 
@@ -7,103 +8,107 @@ use super::mistakes::LikelyMistake;
 use super::{ConfigError, MAX_AMQP_NAME};
 use crate::primitives::binding_key;
 
-/// Stands for the exchange's name in that of a queue.
+/// The placeholder in a queue name that is replaced with the name of the exchange.
 const EXCHANGE: &str = "${exchange}";
 
-/// librdkafka takes no higher numbers.
+// These are the highest values that librdkafka accepts for a new topic.
 const MAX_PARTITIONS: i32 = 100_000;
 const MAX_COPIES: i32 = 10_000;
 
 /// How a missing topic is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CreateTopics {
-    /// `None`: as many as the brokers' `num.partitions` says.
+    /// The number of partitions. `None` uses the brokers' `num.partitions`.
     pub partitions: Option<i32>,
-    /// Copies of each partition; `None`: the brokers' `default.replication.factor`.
+    /// The number of replicas of each partition. `None` uses the brokers' `default.replication.factor`.
     pub replication_factor: Option<i32>,
-    /// Further settings of the topic, by Kafka's names.
+    /// Other topic settings by their Kafka names, such as `retention.ms`.
     pub config: BTreeMap<String, String>,
 }
 
-/// How exchanges and queues are created that are missing. All of them are durable.
+/// How missing exchanges and queues are created. All of them are durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateExchanges {
-    /// RabbitMQ's word: `topic`, say.
+    /// The exchange type: `topic`, `direct` or `fanout`.
     pub exchange_type: &'static str,
-    /// RabbitMQ's word: `quorum`, say.
+    /// The queue type: `quorum`, `classic` or `stream`.
     pub queue_type: &'static str,
-    /// Queues for each exchange, by name, with the keys that bind them.
+    /// The queues to bind to every exchange. Each has a name, which may contain `${exchange}`, and its binding keys.
     queues: Vec<(String, Vec<String>)>,
 }
 
 impl CreateExchanges {
-    /// The queues that `exchange` must have, and the keys that bind each.
+    /// Returns the name and the binding keys of each queue that must be bound to `exchange`.
     pub fn queues_of(&self, exchange: &str) -> impl Iterator<Item = (String, &[String])> {
         self.queues.iter().map(move |(name, keys)| (name.replace(EXCHANGE, exchange), &**keys))
     }
 
-    /// The first configured queue that should receive such a message.
+    /// Returns the first configured queue that would receive a message with this exchange and routing key.
     pub fn queue_for(&self, exchange: &str, routing_key: &str) -> Option<String> {
+        // The default exchange has an empty name, and delivers to the queue that the routing key names.
         if exchange.is_empty() {
             return Some(routing_key.to_owned());
         }
-        let binds = |key: &String| match self.exchange_type {
+        let matches_routing_key = |key: &String| match self.exchange_type {
             "topic" => binding_key::matches(key, routing_key),
             "direct" => key == routing_key,
+            // A fanout exchange ignores the routing key.
             _ => true,
         };
-        self.queues_of(exchange).find(|(_, keys)| keys.iter().any(binds)).map(|(name, _)| name)
+        self.queues_of(exchange)
+            .find(|(_, keys)| keys.iter().any(matches_routing_key))
+            .map(|(name, _)| name)
     }
 }
 
 pub(super) fn create_topics(field: &Field<'_>) -> Result<CreateTopics, ConfigError> {
     if matches!(field.yaml, Yaml::Scalar { .. }) {
-        let must = "must be a map, as in `{partitions: 6}`; `{}` uses the broker defaults";
-        return Err(field.invalid(must));
+        let requirement = "must be a map, as in `{partitions: 6}`; `{}` uses the broker defaults";
+        return Err(field.invalid(requirement));
     }
     let fields = field.fields(&["partitions", "replication_factor", "config"])?;
-    let up_to = |most: i32| {
-        move |field: &Field<'_>| {
-            let number =
-                |text: &str| text.parse().ok().filter(|number| (1..=most).contains(number));
-            field.parsed(&format!("must be an integer from 1 to {most}"), number)
-        }
-    };
-    let settings = |field: &Field<'_>| {
-        let settings = field.named()?.into_iter();
-        settings.map(|(name, value)| Ok((name.to_owned(), value.text()?))).collect()
+    let parse_settings = |field: &Field<'_>| {
+        let entries = field.named()?.into_iter();
+        entries.map(|(name, value)| Ok((name.to_owned(), value.text()?))).collect()
     };
     Ok(CreateTopics {
-        partitions: fields.read("partitions", up_to(MAX_PARTITIONS))?,
-        replication_factor: fields.read("replication_factor", up_to(MAX_COPIES))?,
-        config: fields.read("config", settings)?.unwrap_or_default(),
+        partitions: fields.read("partitions", |field| parse_count_up_to(field, MAX_PARTITIONS))?,
+        replication_factor: fields
+            .read("replication_factor", |field| parse_count_up_to(field, MAX_COPIES))?,
+        config: fields.read("config", parse_settings)?.unwrap_or_default(),
     })
+}
+
+fn parse_count_up_to(field: &Field<'_>, max: i32) -> Result<i32, ConfigError> {
+    let parse = |text: &str| text.parse().ok().filter(|number| (1..=max).contains(number));
+    field.parsed(&format!("must be an integer from 1 to {max}"), parse)
 }
 
 pub(super) fn create_exchanges(field: &Field<'_>) -> Result<CreateExchanges, ConfigError> {
     let fields = field.fields(&["exchange_type", "queue_type", "queues"])?;
-    let words = |words: [&'static str; 3]| {
-        move |field: &Field<'_>| field.choice(&words.map(|word| (word, word)))
-    };
-    let exchange_types = words(["topic", "direct", "fanout"]);
-    let queue_types = words(["quorum", "classic", "stream"]);
+    // Each choice maps to itself, because the sink passes the name to RabbitMQ.
+    let exchange_types = ["topic", "direct", "fanout"].map(|name| (name, name));
+    let queue_types = ["quorum", "classic", "stream"].map(|name| (name, name));
     Ok(CreateExchanges {
-        exchange_type: fields.read_or("exchange_type", "topic", exchange_types)?,
-        queue_type: fields.read_or("queue_type", "quorum", queue_types)?,
+        exchange_type: fields
+            .read_or("exchange_type", "topic", |field| field.choice(&exchange_types))?,
+        queue_type: fields.read_or("queue_type", "quorum", |field| field.choice(&queue_types))?,
         queues: fields.read("queues", queues)?.unwrap_or_default(),
     })
 }
 
+/// Parses the map from queue names to their binding keys.
 fn queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigError> {
-    let is_long = |text: &str| text.len() > MAX_AMQP_NAME;
+    let is_too_long = |text: &str| text.len() > MAX_AMQP_NAME;
     let mut queues = Vec::new();
     for (name, value) in field.named()? {
-        let wrong = |message| Err(ConfigError::invalid(value.key_location, message));
+        let reject = |message| Err(ConfigError::invalid(value.key_location, message));
         if name.replace(EXCHANGE, "").contains("${") {
-            return wrong(format!(
+            return reject(format!(
                 "invalid queue name `{name}`: the only supported placeholder is `{EXCHANGE}`"
             ));
         }
+        // Such a name is valid, so it only gets a warning.
         if name.contains("$exchange") {
             let mistake = LikelyMistake {
                 message: format!(
@@ -115,8 +120,8 @@ fn queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigError> 
             field.expander.mistakes.record(value.key_location, mistake);
         }
         let keys = value.texts()?;
-        if name.is_empty() || is_long(name) || keys.iter().any(|key| is_long(key)) {
-            return wrong(format!(
+        if name.is_empty() || is_too_long(name) || keys.iter().any(|key| is_too_long(key)) {
+            return reject(format!(
                 "a queue needs a name, and its name and binding keys must be at most \
                  {MAX_AMQP_NAME} bytes each"
             ));
@@ -159,7 +164,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_created_is_named() {
-        for (wrong, error) in [
+        for (invalid_sink, error) in [
             (
                 "{kafka: {brokers: h:1, create_topics: true}}",
                 "must be a map, as in `{partitions: 6}`",
@@ -172,8 +177,8 @@ mod tests {
                 "the only supported placeholder is `${exchange}`",
             ),
         ] {
-            let found = sink(wrong).unwrap_err();
-            assert!(found.contains(error), "{wrong}: {found}");
+            let found = sink(invalid_sink).unwrap_err();
+            assert!(found.contains(error), "{invalid_sink}: {found}");
         }
     }
 }

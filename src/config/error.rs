@@ -1,4 +1,5 @@
-//! What is wrong with a configuration, where, and which known name was meant by a misspelled one.
+//! Defines [`ConfigError`], with which the configuration parsers report a mistake and its location, and finds the
+//! "did you mean" suggestions for misspelled names.
 
 use std::error::Error;
 use std::fmt;
@@ -7,10 +8,16 @@ use std::path::{Path, PathBuf};
 use super::Location;
 use crate::primitives::failure::Failure;
 
-/// So many names are not too many for one message.
+/// If an unknown name resembles no valid one, the error lists all valid names, provided there are at most this many.
 const FEW: usize = 4;
 
-/// What other tools call our keys, without separators.
+/// A name resembles a longer one that starts with it only if it has at least this length.
+const MIN_PREFIX_BYTES: usize = 3;
+
+/// The normalized Damerau-Levenshtein similarity from which one name counts as a typo of another.
+const MIN_TYPO_SIMILARITY: f64 = 0.7;
+
+/// Pairs of a key that other tools use, in [`normalized`] form, and the pgoutbox key to suggest for it.
 const SYNONYMS: [(&str, &str); 5] = [
     ("bootstrapservers", "brokers"),
     ("servers", "brokers"),
@@ -25,7 +32,7 @@ const SYNONYMS: [(&str, &str); 5] = [
 #[derive(Debug)]
 pub struct ConfigError {
     file: Option<PathBuf>,
-    /// Zeros if it has no place of its own.
+    /// The position of the mistake. Its line and column are 0 if the mistake is not at one position in the file.
     pub location: Location,
     pub message: String,
 }
@@ -35,11 +42,13 @@ impl ConfigError {
         Self { file: None, location, message: message.into() }
     }
 
-    /// There is no `what` called `name`; one of the `known` names may have been meant. If none is like it, a
-    /// few are all named: the value may stand at a wrong level.
+    /// Returns the error for an unknown `name`, where `kind` says what it should name, such as "key" or "sink".
+    ///
+    /// The message suggests the most similar of the `known` names. If none is similar and there are only a few, it lists
+    /// them all, because the key may be at the wrong level of nesting.
     pub(crate) fn unknown<'a>(
         location: Location,
-        what: &str,
+        kind: &str,
         name: &str,
         known: impl IntoIterator<Item = &'a str>,
     ) -> Self {
@@ -47,22 +56,25 @@ impl ConfigError {
         let synonym = SYNONYMS
             .into_iter()
             .find(|(theirs, ours)| simplified(name) == *theirs && known.contains(ours));
-        let meant =
-            match synonym.map(|(_, ours)| ours).or_else(|| nearest(name, known.iter().copied())) {
-                None if (1..=FEW).contains(&known.len()) => {
-                    format!(", expected one of: `{}`", known.join("`, `"))
-                }
-                nearest => did_you_mean(nearest),
-            };
-        Self::invalid(location, format!("unknown {what} `{name}`{meant}"))
+        let best_match = match synonym {
+            Some((_, ours)) => Some(ours),
+            None => nearest(name, known.iter().copied()),
+        };
+        let suggestion = if best_match.is_none() && (1..=FEW).contains(&known.len()) {
+            format!(", expected one of: `{}`", known.join("`, `"))
+        } else {
+            did_you_mean(best_match)
+        };
+        Self::invalid(location, format!("unknown {kind} `{name}`{suggestion}"))
     }
 
-    /// For a mistake in a text that begins on `line` of its file.
+    /// Makes the location relative to the whole file, for an error in an embedded text that begins on `line`.
     #[must_use]
     pub(crate) fn below(self, line: u32) -> Self {
         Self { location: self.location.below(line), ..self }
     }
 
+    /// Sets the file that the message names.
     #[must_use]
     pub(crate) fn in_file(mut self, file: Option<&Path>) -> Self {
         self.file = file.map(Path::to_owned);
@@ -70,7 +82,7 @@ impl ConfigError {
     }
 }
 
-/// `file:line:column: message`, as far as the place is known.
+/// Writes `file:line:column: message`, without the parts of the location that are unknown.
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Location { line, column } = self.location;
@@ -95,7 +107,7 @@ impl From<ConfigError> for Failure {
     }
 }
 
-/// The candidate most like `name`, unless none is like it.
+/// Returns the candidate that is most similar to `name`, or `None` if none is similar enough to suggest.
 pub(crate) fn nearest<'a>(
     name: &str,
     candidates: impl IntoIterator<Item = &'a str>,
@@ -109,22 +121,23 @@ pub(crate) fn nearest<'a>(
         .map(|(_, candidate)| candidate)
 }
 
-/// The end of a message about an unknown name.
-pub(crate) fn did_you_mean(nearest: Option<&str>) -> String {
-    nearest.map_or_else(String::new, |nearest| format!(", did you mean `{nearest}`?"))
+/// Returns the suggestion to append to a message about an unknown name, or an empty string if there is none.
+pub(crate) fn did_you_mean(suggestion: Option<&str>) -> String {
+    suggestion.map_or_else(String::new, |suggestion| format!(", did you mean `{suggestion}`?"))
 }
 
-/// Case and separators are what people mistake most: `windowBytes`, `order-by`.
+/// Lowercases `name` and removes its separators, where most mistakes are, as in `windowBytes` or `order-by`.
 fn simplified(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// From 0 to 1; `None` for names that only happen to share some letters (`aggregate_id` is not what
-/// `aggregate_type` was meant to be).
+/// Scores the similarity of two names from 0 to 1. Returns `None` unless one is a prefix or a likely typo of the other,
+/// so that `aggregate_id` is not suggested for `aggregate_type`.
 fn similarity(a: &str, b: &str) -> Option<f64> {
-    let extends = a.len().min(b.len()) >= 3 && (a.starts_with(b) || b.starts_with(a));
-    let mistyped = strsim::normalized_damerau_levenshtein(a, b) >= 0.7;
-    (extends || mistyped).then(|| strsim::jaro_winkler(a, b))
+    let is_prefix =
+        a.len().min(b.len()) >= MIN_PREFIX_BYTES && (a.starts_with(b) || b.starts_with(a));
+    let is_typo = strsim::normalized_damerau_levenshtein(a, b) >= MIN_TYPO_SIMILARITY;
+    (is_prefix || is_typo).then(|| strsim::jaro_winkler(a, b))
 }
 
 #[cfg(test)]

@@ -1,13 +1,16 @@
-//! `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}`, and the parts of a template.
+//! Expands the references `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` in configuration values.
 //!
-//! A scalar is expanded once, after the file has been parsed: what goes in is text, cannot add keys,
-//! and is not expanded again. So a secret may hold anything, `${` too.
+//! It also splits *templates* into literals and *placeholders*, such as `${aggregate_id}`, which the router fills from
+//! each row. [`Field`] calls this module whenever a parser reads a scalar.
+//!
+//! A scalar is expanded after the YAML has been parsed. The substituted text cannot add keys and is not expanded again,
+//! so a secret may contain anything, including `${`.
 
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::field::Field;
+use super::field::{Field, MIB};
 use super::inspect::Recovery;
 use super::mistakes::{LikelyMistake, LikelyMistakes};
 use super::regexes::Regexes;
@@ -15,25 +18,28 @@ use super::show::Notes;
 use super::template::placeholder;
 use super::{ConfigError, InputFile, TemplatePart, unbraced};
 
-/// The most bytes that variables and files may add to one configuration.
-const MAX_EXPANDED: usize = 64 << 20;
+/// The maximum size of the text that variables and files may add to one configuration.
+const MAX_EXPANDED: usize = 64 * MIB;
 
-/// Where expansions come from.
+/// The state that all fields share while one file is parsed. It supplies the values of references, and collects what
+/// the parsers find along the way.
 pub(super) struct Expander<'a> {
-    /// The environment.
+    /// Looks up an environment variable.
     pub(super) env: &'a dyn Fn(&str) -> Option<String>,
     pub(super) read: &'a dyn Fn(&Path) -> io::Result<String>,
-    /// The directory that a relative `${file:…}` starts from.
+    /// The directory against which relative paths are resolved.
     pub(super) base: PathBuf,
-    /// Files that were read.
+    /// The files that have been read so far, which the relay watches for changes.
     pub(super) inputs: RefCell<Vec<InputFile>>,
-    /// What was learnt about the values that were read.
+    /// The keys, defaults and secrets that the parsers have recorded for `config show`.
     pub(super) notes: Notes,
+    /// The warnings about values that are valid, but probably not what was meant.
     pub(super) mistakes: LikelyMistakes,
+    /// The regular expressions that have been compiled so far.
     pub(super) regexes: Regexes,
-    /// Set during an inspection.
+    /// The errors so far, if parsing continues after errors, as in `config validate`. With `None`, the first error ends it.
     pub(super) recovery: Option<Recovery>,
-    /// Bytes that variables and files have added so far.
+    /// The size of the text that variables and files have added so far.
     expanded: Cell<usize>,
 }
 
@@ -56,27 +62,34 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// `text` with the environment put in, to be shown. A file's content is taken for a secret and stays out,
-    /// as does a value that would be read in another way than the variable's.
+    /// Expands the environment variables in `text` for `config show`.
+    ///
+    /// `${file:…}` is left as it is, because a file is assumed to hold a secret. So is a variable that is unset, contains
+    /// a `$` or follows one, because the output must mean the same when it is parsed again.
     pub(super) fn resolved(&self, text: &str) -> String {
         let mut resolved = String::new();
         let mut rest = text;
-        while let Some((before, from)) = rest.split_once("${env:") {
-            let Some((variable, tail)) = from.split_once('}') else { break };
-            let value = self.variable(variable, Err).ok();
-            let value = value.filter(|value| !value.contains('$') && !before.ends_with('$'));
+        while let Some((before, after_prefix)) = rest.split_once("${env:") {
+            let Some((variable, tail)) = after_prefix.split_once('}') else { break };
+            let on_unset = Err;
+            let value = self.variable(variable, on_unset);
             resolved.push_str(before);
-            resolved.push_str(&value.unwrap_or_else(|| format!("${{env:{variable}}}")));
+            match value {
+                Ok(value) if !value.contains('$') && !before.ends_with('$') => {
+                    resolved.push_str(&value)
+                }
+                _ => resolved.push_str(&format!("${{env:{variable}}}")),
+            }
             rest = tail;
         }
         resolved + rest
     }
 
-    /// The field's text with everything put in.
+    /// Returns the field's text with all references expanded. Placeholders are an error, except that `${$}` is a `$`.
     pub(super) fn text(&self, field: &Field<'_>) -> Result<String, ConfigError> {
         self.note_reading(field, unbraced::in_text(field));
-        // The name is not repeated: it may be a piece of a secret.
-        let dollar = |name: &str| match name {
+        // The error does not quote the placeholder's name, which may be a part of a secret.
+        let reject_placeholder = |name: &str| match name {
             "$" => Ok(TemplatePart::Literal("$".to_owned())),
             _ => Err(
                 "only `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` are allowed here; \
@@ -84,19 +97,21 @@ impl<'a> Expander<'a> {
                     .to_owned(),
             ),
         };
-        match self.parts(field, "$", dollar)?.pop() {
+        // Adjacent literals are merged and placeholders are rejected, so there is at most one part.
+        match self.parts(field, "$", reject_placeholder)?.pop() {
             Some(TemplatePart::Literal(text)) => Ok(text),
             Some(TemplatePart::Placeholder(..)) | None => Ok(String::new()),
         }
     }
 
-    /// The field's text as a template, in which `$$` is a dollar.
+    /// Parses the field as a template, in which `$$` is a literal `$`.
     pub(super) fn template(&self, field: &Field<'_>) -> Result<Vec<TemplatePart>, ConfigError> {
         self.note_reading(field, unbraced::in_template(field));
         self.parts(field, "$$", placeholder)
     }
 
-    /// The last reading of a value decides about its mistake: a webhook's URL is tried as a template, and then read as text.
+    /// Sets or clears the field's warning about a `$NAME` that lacks its braces. The last call for a field decides,
+    /// because a webhook's URL is first tried as a template, and then read as text.
     fn note_reading(&self, field: &Field<'_>, mistake: Option<LikelyMistake>) {
         match mistake {
             Some(mistake) => self.mistakes.record(field.location, mistake),
@@ -104,46 +119,55 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// The field's text as the replacement of a regular expression, with its groups as placeholders.
+    /// Parses the field as the replacement of a regular expression. Each `${name}` of a capture group becomes a
+    /// placeholder without filters.
     pub(super) fn replacement(&self, field: &Field<'_>) -> Result<Vec<TemplatePart>, ConfigError> {
         self.parts(field, "$", |name| Ok(TemplatePart::Placeholder(name.to_owned(), Vec::new())))
     }
 
-    /// `dollar` is how a dollar is written; `placeholder` reads a `${…}` that is neither `env:` nor `file:`.
-    /// Neighbouring literals are one.
+    /// Splits the field's text into literals and placeholders. References become literals, and adjacent literals are merged.
+    ///
+    /// `dollar_escape` is the sequence that stands for one literal `$`. `parse_placeholder` gets the content of each
+    /// `${…}` that begins with neither `env:` nor `file:`.
     fn parts(
         &self,
         field: &Field<'_>,
-        dollar: &str,
-        placeholder: impl Fn(&str) -> Result<TemplatePart, String>,
+        dollar_escape: &str,
+        parse_placeholder: impl Fn(&str) -> Result<TemplatePart, String>,
     ) -> Result<Vec<TemplatePart>, ConfigError> {
         let text = field.scalar()?;
         let mut parts = Vec::new();
         let mut rest = text;
-        while let Some(at) = rest.find('$') {
-            let (before, from) = rest.split_at(at);
+        while let Some(dollar_index) = rest.find('$') {
+            let (before, from_dollar) = rest.split_at(dollar_index);
             push_literal(&mut parts, before);
-            let Some(reference) = from.strip_prefix("${") else {
+            let Some(reference) = from_dollar.strip_prefix("${") else {
                 push_literal(&mut parts, "$");
-                rest = from.strip_prefix(dollar).or(from.strip_prefix('$')).unwrap_or_default();
+                rest = from_dollar
+                    .strip_prefix(dollar_escape)
+                    .or(from_dollar.strip_prefix('$'))
+                    .unwrap_or_default();
                 continue;
             };
-            let wrong = |message| {
-                let offset = text.len() - from.len();
+
+            let error_at_dollar = |message| {
+                let offset = text.len() - from_dollar.len();
                 ConfigError::invalid(field.location_within(offset), message)
             };
             let (inner, tail) = reference
                 .split_once('}')
-                .ok_or_else(|| wrong("`${` has no closing `}`".to_owned()))?;
+                .ok_or_else(|| error_at_dollar("`${` has no closing `}`".to_owned()))?;
             rest = tail;
+
+            // An unset variable or unreadable file is an error, except that `config validate` substitutes a dummy value.
             if let Some(variable) = inner.strip_prefix("env:") {
                 let value = self.variable(variable, |reason| field.unresolved(reason));
-                push_literal(&mut parts, &self.counted(value).map_err(wrong)?);
+                push_literal(&mut parts, &self.counted(value).map_err(error_at_dollar)?);
             } else if let Some(path) = inner.strip_prefix("file:") {
                 let content = self.file(path).or_else(|reason| field.unresolved(reason));
-                push_literal(&mut parts, &self.counted(content).map_err(wrong)?);
+                push_literal(&mut parts, &self.counted(content).map_err(error_at_dollar)?);
             } else {
-                match placeholder(inner).map_err(wrong)? {
+                match parse_placeholder(inner).map_err(error_at_dollar)? {
                     TemplatePart::Literal(text) => push_literal(&mut parts, &text),
                     part => parts.push(part),
                 }
@@ -153,37 +177,43 @@ impl<'a> Expander<'a> {
         Ok(parts)
     }
 
-    /// The expansion, unless it exceeds what is left of [`MAX_EXPANDED`].
+    /// Adds the size of a successful expansion to the total and returns it. Fails above [`MAX_EXPANDED_BYTES`].
     fn counted(&self, expansion: Result<String, String>) -> Result<String, String> {
         let text = expansion?;
         self.expanded.set(self.expanded.get().saturating_add(text.len()));
         if self.expanded.get() > MAX_EXPANDED {
             return Err(format!(
                 "variables and files expand to more than {} MiB",
-                MAX_EXPANDED >> 20
+                MAX_EXPANDED / MIB
             ));
         }
         Ok(text)
     }
 
-    /// `NAME` or `NAME:-default`; as in a shell, the default also replaces an empty variable.
+    /// Looks up `reference`, which is `NAME` or `NAME:-default`. As in a shell, the default also replaces an empty value.
+    /// If there is neither a value nor a default, `on_unset` gets the error message and decides the result.
     fn variable(
         &self,
         reference: &str,
-        unset: impl FnOnce(String) -> Result<String, String>,
+        on_unset: impl FnOnce(String) -> Result<String, String>,
     ) -> Result<String, String> {
-        let (name, default) = reference.split_once(":-").unzip();
-        let name = name.unwrap_or(reference);
-        let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        if name.is_empty() || !name.chars().all(is_name) {
+        let (name, default) = match reference.split_once(":-") {
+            Some((name, default)) => (name, Some(default)),
+            None => (reference, None),
+        };
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        if name.is_empty() || !name.chars().all(is_name_char) {
             return Err("`${env:…}` needs the name of an environment variable".to_owned());
         }
-        let value = (self.env)(name).filter(|value| default.is_none() || !value.is_empty());
-        let value = value.or(default.map(str::to_owned));
-        value.map_or_else(|| unset(format!("environment variable `{name}` is not set")), Ok)
+        match ((self.env)(name), default) {
+            (Some(value), Some(default)) if value.is_empty() => Ok(default.to_owned()),
+            (Some(value), _) => Ok(value),
+            (None, Some(default)) => Ok(default.to_owned()),
+            (None, None) => on_unset(format!("environment variable `{name}` is not set")),
+        }
     }
 
-    /// The file's text without one newline at its end.
+    /// Reads the file at `path`, adds it to the watched files, and returns its text without one trailing newline.
     pub(super) fn file(&self, path: &str) -> Result<String, String> {
         if path.is_empty() {
             return Err("`${file:…}` needs a path".to_owned());
@@ -193,22 +223,23 @@ impl<'a> Expander<'a> {
             (self.read)(&file).map_err(|error| format!("file `{path}` cannot be read: {error}"))?;
         self.inputs.borrow_mut().push(InputFile::new(file, text.as_bytes()));
         let text = without_newline(&text);
-        // A secret that has not been written yet, for example: it must not pass for an empty password.
+        // An empty file may be a secret that has not been written yet, which must not be used as an empty password.
         if text.is_empty() { Err(format!("file `{path}` is empty")) } else { Ok(text.to_owned()) }
     }
 }
 
-/// How a value that is not a template must be written to be read as `text`.
+/// Escapes `${` in `text`, so that a setting that is not a template reads it back unchanged.
 pub(crate) fn literal(text: &str) -> String {
     text.replace("${", "${$}{")
 }
 
-/// A file's text without the newline that editors end it with.
+/// Removes one trailing `\n` or `\r\n`, which editors add to a file.
 pub(crate) fn without_newline(text: &str) -> &str {
     let line = text.strip_suffix('\n').map(|line| line.strip_suffix('\r').unwrap_or(line));
     line.unwrap_or(text)
 }
 
+/// Appends `literal` to `parts`, merging it with a preceding literal.
 fn push_literal(parts: &mut Vec<TemplatePart>, literal: &str) {
     match parts.last_mut() {
         _ if literal.is_empty() => {}
@@ -222,17 +253,18 @@ mod tests {
     use super::*;
     use crate::config::yaml;
 
-    fn expander<'a>(env: &'a dyn Fn(&str) -> Option<String>, base: &Path) -> Expander<'a> {
-        Expander::new(env, &|path| std::fs::read_to_string(path), base.to_owned())
+    fn expander<'a>(env: &'a dyn Fn(&str) -> Option<String>, base_dir: &Path) -> Expander<'a> {
+        Expander::new(env, &|path| std::fs::read_to_string(path), base_dir.to_owned())
     }
 
-    /// The value of a file that is this text and nothing else.
+    /// Expands `text` as a YAML document that consists of one quoted string.
     fn read(text: &str, expander: &Expander<'_>) -> Result<String, String> {
         let text = serde_json::to_string(text).unwrap();
         let field = yaml::parse(&text, expander).unwrap();
         field.text().map_err(|error| error.to_string())
     }
 
+    /// Expands `text` in an environment that has only the variables `SECRET` and `EMPTY`.
     fn expand(text: &str) -> Result<String, String> {
         let env = |name: &str| match name {
             "SECRET" => Some("a${env:USER}$$".to_owned()),
@@ -295,6 +327,7 @@ mod tests {
 
     #[test]
     fn a_template_takes_expansions_as_literals() {
+        // The variable's value looks like a placeholder, but must not become one.
         let env = |_: &str| Some("${id}".to_owned());
         let expander = expander(&env, Path::new(""));
         let template = yaml::parse("$$${env:X}.${event_type}$.$", &expander).unwrap().template();

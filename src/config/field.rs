@@ -1,4 +1,9 @@
-//! Typed reading of one value of the file, and of a map whose keys are known.
+//! Provides the typed accessors with which the parser of every section reads the configuration file.
+//!
+//! A [`Field`] is one YAML value, and [`Fields`] looks up the entries of a map. Errors name the value's path and
+//! location. The accessors also record the keys, defaults and secrets that `config show` needs.
+//!
+//! Parsing normally stops at the first error. An *inspection*, such as `config validate`, records it and continues.
 
 use std::time::Duration;
 
@@ -6,70 +11,76 @@ use super::expand::Expander;
 use super::{ConfigError, Location, Secret, TemplatePart, TemplateText, nearest, yaml};
 use crate::primitives::unit::{parse_bytes, parse_duration, show_bytes};
 
-/// Keys of future releases, wherever they will stand: not to be taken for misspelled ones.
+// These units, in bytes, are for the limits of `Field::bytes_between`.
+pub(super) const KIB: usize = 1 << 10;
+pub(super) const MIB: usize = 1 << 20;
+pub(super) const PIB: usize = 1 << 50;
+pub(super) const EIB: usize = 1 << 60;
+
+/// The keys that are reserved for future releases. A map that does not know one reports it as unsupported instead of
+/// as misspelled.
 const LATER: [&str; 2] = ["delivery", "messages"];
 
-/// One value of the file, and where it stands.
+/// One YAML value of the file, with its location.
 #[derive(Clone)]
 pub(super) struct Field<'a> {
-    /// The keys that lead to it: `sinks.events.kafka.brokers[0]`.
+    /// The keys that lead to the value, such as `sinks.events.kafka.brokers[0]`.
     pub(super) path: String,
-    /// Where its key stands, or the value itself if it has none.
+    /// The location of the value's key, or of the value itself if it has no key.
     pub(super) key_location: Location,
     pub(super) location: Location,
     pub(super) yaml: Yaml<'a>,
+    /// The state that all fields of the file share, including the environment for `${env:…}`.
     pub(super) expander: &'a Expander<'a>,
 }
 
+/// The content of a [`Field`].
 #[derive(Clone)]
 pub(super) enum Yaml<'a> {
-    /// Nothing, or a bare `null`.
+    /// An empty value, or an unquoted `null`.
     Null,
-    /// A single value of whatever type, as text.
+    /// A string, number or boolean, as text.
     Scalar {
         text: String,
-        /// Where the text begins, if it stands in the file as it is, on one line.
+        /// The location of the text's first character. It is `None` if the text has escapes or spans several lines.
         verbatim: Option<Location>,
     },
     List(Vec<Field<'a>>),
-    /// In the file's order.
+    /// The entries of a map, in file order.
     Map(Vec<(String, Field<'a>)>),
 }
 
 impl<'a> Field<'a> {
-    /// An empty value, of which everything is the default.
-    pub(super) fn empty(expander: &'a Expander<'a>) -> Self {
+    /// Returns the root of an empty file, in which every setting has its default.
+    pub(super) fn empty(context: &'a Expander<'a>) -> Self {
         let location = Location { line: 1, column: 1 };
         let path = String::new();
         let yaml = Yaml::Null;
-        Self { path, key_location: location, location, yaml, expander }
+        Self { path, key_location: location, location, yaml, expander: context }
     }
 
-    /// The value as a map that has only `known` keys; an empty value is an empty map.
+    /// Reads the value as a map, and rejects any key that is not `known`. An empty value is an empty map.
     pub(super) fn fields(&self, known: &[&str]) -> Result<Fields<'_>, ConfigError> {
         let fields = self.open()?;
         for (key, value) in fields.entries.iter().filter(|(key, _)| !known.contains(&key.as_str()))
         {
-            self.record(match LATER.contains(&key.as_str()) {
-                true => ConfigError::invalid(
-                    value.key_location,
-                    format!("`{key}` is not supported yet"),
-                ),
-                false => {
-                    ConfigError::unknown(value.key_location, "key", key, known.iter().copied())
-                }
-            })?;
+            let error = if LATER.contains(&key.as_str()) {
+                ConfigError::invalid(value.key_location, format!("`{key}` is not supported yet"))
+            } else {
+                ConfigError::unknown(value.key_location, "key", key, known.iter().copied())
+            };
+            self.record(error)?;
         }
         self.expander.notes.keys(self, known);
         Ok(fields)
     }
 
-    /// The value as a map that has names of the user's choice beside known keys.
+    /// Reads the value as a map without checking its keys, for maps that mix known keys with user-defined names.
     pub(super) fn open(&self) -> Result<Fields<'_>, ConfigError> {
         Ok(Fields { field: self, entries: self.entries()? })
     }
 
-    /// The value as a map whose keys are names of the user's choice.
+    /// Returns the entries of a map whose keys are user-defined names, in file order.
     pub(super) fn named(&self) -> Result<Vec<(&str, &Field<'a>)>, ConfigError> {
         Ok(self.entries()?.iter().map(|(name, value)| (name.as_str(), value)).collect())
     }
@@ -89,7 +100,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The items of a list, or the value itself if it is none.
+    /// Returns the items of a list. Any other value counts as a list of one item.
     pub(super) fn one_or_more(&self) -> &[Field<'a>] {
         match &self.yaml {
             Yaml::List(items) => items,
@@ -97,31 +108,32 @@ impl<'a> Field<'a> {
         }
     }
 
+    /// Reads a single string or a list of strings.
     pub(super) fn texts(&self) -> Result<Vec<String>, ConfigError> {
         self.one_or_more().iter().map(Field::text).collect()
     }
 
-    /// The value as text, expanded.
+    /// Reads the value as a string, with `${env:…}` and `${file:…}` expanded.
     pub(super) fn text(&self) -> Result<String, ConfigError> {
         self.expander.text(self)
     }
 
-    /// What `parse` makes of the text, or the error that it `must …`.
+    /// Converts the expanded text with `parse`. If that returns `None`, the error states `requirement`.
     pub(super) fn parsed<T>(
         &self,
-        must: &str,
+        requirement: &str,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<T, ConfigError> {
-        parse(&self.text()?).ok_or_else(|| self.invalid(must))
+        parse(&self.text()?).ok_or_else(|| self.invalid(requirement))
     }
 
-    /// The text if it is `valid`, or the error that it `must …`.
+    /// Returns the expanded text if `is_valid` accepts it. Otherwise, the error states `requirement`.
     pub(super) fn valid_text(
         &self,
-        must: &str,
-        valid: impl FnOnce(&str) -> bool,
+        requirement: &str,
+        is_valid: impl FnOnce(&str) -> bool,
     ) -> Result<String, ConfigError> {
-        self.parsed(must, |text| valid(text).then(|| text.to_owned()))
+        self.parsed(requirement, |text| is_valid(text).then(|| text.to_owned()))
     }
 
     pub(super) fn filled_text(&self) -> Result<String, ConfigError> {
@@ -132,40 +144,48 @@ impl<'a> Field<'a> {
         self.hidden().text().map(Secret::new)
     }
 
-    /// A secret that `Authorization: Bearer …` can have: a wrong one would only be found when it is sent.
+    /// Reads a secret for the header `Authorization: Bearer …`. It is validated here, because an invalid character
+    /// would otherwise be noticed only when a request is sent.
     pub(super) fn bearer_token(&self) -> Result<Secret, ConfigError> {
         let is_visible = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
-        let must = "must contain only visible ASCII characters";
-        let token = self.hidden().valid_text(must, |it| !it.is_empty() && is_visible(it));
+        let requirement = "must contain only visible ASCII characters";
+        let token =
+            self.hidden().valid_text(requirement, |text| !text.is_empty() && is_visible(text));
         token.map(Secret::new)
     }
 
-    /// The same value, which `config show` must not show.
+    /// Records that `config show` must redact this value, and returns the field for chaining.
     pub(super) fn hidden(&self) -> &Self {
-        self.expander.notes.secret(self, "");
+        let visible_prefix = "";
+        self.expander.notes.secret(self, visible_prefix);
         self
     }
 
+    /// Reads the value as a template, whose placeholders, such as `${aggregate_id}`, are filled from each row.
     pub(super) fn template(&self) -> Result<TemplateText, ConfigError> {
         let parts = self.expander.template(self)?;
         Ok(TemplateText { parts, location: self.location, ..TemplateText::default() })
     }
 
-    /// The name of a column or a role.
+    /// Reads the bare name of a column or role, and returns a template that has only the placeholder for it.
     pub(super) fn column(&self) -> Result<TemplateText, ConfigError> {
-        let placeholder = |text: &str| Some(text.strip_prefix("${")?.strip_suffix('}')?.to_owned());
-        if let Some(name) = placeholder(self.scalar()?).filter(|name| !name.contains(':')) {
+        // `${name}` is a mistake here, but `${env:…}` and `${file:…}`, which have a colon, may supply the name.
+        if let Some(rest) = self.scalar()?.strip_prefix("${")
+            && let Some(name) = rest.strip_suffix('}')
+            && !name.contains(':')
+        {
             return Err(
                 self.invalid(&format!("takes a column name, not a placeholder: write `{name}`"))
             );
         }
+        // Names such as `@table` refer to an event's metadata instead of a column.
         let is_column = |name: &str| !name.is_empty() && !name.starts_with('@');
         let name = self.valid_text("must be the name of a column", is_column)?;
         let parts = vec![TemplatePart::Placeholder(name, Vec::new())];
         Ok(TemplateText { parts, location: self.location, ..TemplateText::default() })
     }
 
-    /// The text as it was written.
+    /// Returns the text of a scalar as it was written, without expanding anything.
     pub(super) fn scalar(&self) -> Result<&str, ConfigError> {
         match &self.yaml {
             Yaml::Scalar { text, .. } => Ok(text),
@@ -173,22 +193,22 @@ impl<'a> Field<'a> {
         }
     }
 
-    pub(super) fn duration(&self, least: Duration) -> Result<Duration, ConfigError> {
-        let must = "must be a duration, as in `30s`, `250ms` or `5m`";
-        let duration = self.parsed(must, parse_duration)?;
-        if duration < least {
-            return Err(self.invalid(&format!("must be at least {least:?}")));
+    pub(super) fn duration(&self, min: Duration) -> Result<Duration, ConfigError> {
+        let requirement = "must be a duration, as in `30s`, `250ms` or `5m`";
+        let duration = self.parsed(requirement, parse_duration)?;
+        if duration < min {
+            return Err(self.invalid(&format!("must be at least {min:?}")));
         }
         Ok(duration)
     }
 
-    /// The value as a number of bytes from `least` to `most`.
-    pub(super) fn size(&self, least: usize, most: usize) -> Result<usize, ConfigError> {
+    /// Reads a size such as `8MiB` as a number of bytes, from `min` to `max` inclusive.
+    pub(super) fn size(&self, min: usize, max: usize) -> Result<usize, ConfigError> {
         let size = self.parsed("must be a size, as in `8MiB` or `16MB`", parse_bytes)?;
-        if !(least..=most).contains(&size) {
-            let least = show_bytes(least as f64);
-            let most = show_bytes(most as f64);
-            return Err(self.invalid(&format!("must be from {least} to {most}")));
+        if !(min..=max).contains(&size) {
+            let min = show_bytes(min as f64);
+            let max = show_bytes(max as f64);
+            return Err(self.invalid(&format!("must be from {min} to {max}")));
         }
         Ok(size)
     }
@@ -201,27 +221,31 @@ impl<'a> Field<'a> {
         self.parsed("must be a positive integer", count)
     }
 
-    /// The value as one of a few words. Every spelling of a [`switch`] stands for the others.
+    /// Returns the value that `choices` pairs with the field's text. All spellings of a boolean are equivalent, so `yes`
+    /// selects the choice `true` or `on`.
     pub(super) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, ConfigError> {
         #[cfg(test)]
         self.expander.notes.choices(self, choices.iter().map(|(word, _)| *word));
         let text = self.text()?;
-        let is_meant =
-            |word: &str| word == text || switch(word).is_some_and(|it| switch(&text) == Some(it));
-        if let Some((word, choice)) = choices.iter().find(|(word, _)| is_meant(word)) {
+        let boolean = switch(&text);
+        let is_selected =
+            |word: &str| word == text || (boolean.is_some() && switch(word) == boolean);
+        if let Some((word, choice)) = choices.iter().find(|(word, _)| is_selected(word)) {
             if *word != text {
                 self.expander.notes.spelling(self, word);
             }
             return Ok(*choice);
         }
+
+        // The error suggests a similar choice if there is one, and otherwise lists all choices.
         let words = || choices.iter().map(|(word, _)| *word);
         if nearest(&text, words()).is_some() {
             let what = format!("value of `{}`", self.path);
             return Err(ConfigError::unknown(self.location, &what, &text, words()));
         }
-        let words: Vec<String> = words().map(|word| format!("`{word}`")).collect();
-        let (last, first) = words.split_last().map_or(("", &[][..]), |(last, it)| (last, it));
-        Err(self.invalid(&format!("must be {} or {last}", first.join(", "))))
+        let mut quoted: Vec<String> = words().map(|word| format!("`{word}`")).collect();
+        let last = quoted.pop().unwrap_or_default();
+        Err(self.invalid(&format!("must be {} or {last}", quoted.join(", "))))
     }
 
     pub(super) fn is_null(&self) -> bool {
@@ -236,9 +260,9 @@ impl<'a> Field<'a> {
         matches!(self.yaml, Yaml::Map(_))
     }
 
-    /// The error that this value `must …`, at the value.
-    pub(super) fn invalid(&self, must: &str) -> ConfigError {
-        ConfigError::invalid(self.location, format!("`{}` {must}", self.path))
+    /// Returns an error at this value. The message is its path followed by `requirement`, such as "must not be empty".
+    pub(super) fn invalid(&self, requirement: &str) -> ConfigError {
+        ConfigError::invalid(self.location, format!("`{}` {requirement}", self.path))
     }
 
     fn wrong_type(&self, expected: &str) -> ConfigError {
@@ -253,43 +277,49 @@ impl<'a> Field<'a> {
         ConfigError::invalid(self.location, message)
     }
 
-    /// What stands for its missing `key`: `yaml` as in the file, but without a place in it.
+    /// Parses `yaml` as the default value of `key` in this map. The result has the key's path, but no location.
     pub(super) fn default(&self, key: &str, yaml: &'static str) -> Result<Field<'a>, ConfigError> {
         let mut value = yaml::parse(yaml, self.expander)?;
         value.set_path(join(&self.path, key));
-        (value.location, value.key_location) = Default::default();
+        value.location = Location::default();
+        value.key_location = Location::default();
         Ok(value)
     }
 
-    /// Moves it, with all that is in it.
+    /// Sets the path of this value, and updates the paths of all values nested in it.
     pub(super) fn set_path(&mut self, path: String) {
         match &mut self.yaml {
             Yaml::Null | Yaml::Scalar { .. } => {}
             Yaml::List(items) => {
-                let numbered = items.iter_mut().enumerate();
-                numbered.for_each(|(index, item)| item.set_path(format!("{path}[{index}]")));
+                for (index, item) in items.iter_mut().enumerate() {
+                    item.set_path(format!("{path}[{index}]"));
+                }
             }
             Yaml::Map(entries) => {
-                entries.iter_mut().for_each(|(key, value)| value.set_path(join(&path, key)));
+                for (key, value) in entries {
+                    value.set_path(join(&path, key));
+                }
             }
         }
         self.path = path;
     }
 
-    /// Where the byte `offset` of this scalar's text stands, or its beginning if that is not known
-    /// (escapes, several lines).
+    /// Returns the location of the byte at `offset` in this scalar's text. If the text has escapes or spans several
+    /// lines, it returns the location of the whole value.
     pub(super) fn location_within(&self, offset: usize) -> Location {
         let Yaml::Scalar { text, verbatim: Some(begin) } = &self.yaml else {
             return self.location;
         };
-        let before = text.get(..offset).map_or(0, |before| before.chars().count());
-        let column = begin.column.saturating_add(u32::try_from(before).unwrap_or(u32::MAX));
+        let preceding_chars = text.get(..offset).map_or(0, |prefix| prefix.chars().count());
+        let column =
+            begin.column.saturating_add(u32::try_from(preceding_chars).unwrap_or(u32::MAX));
         Location { column, ..*begin }
     }
 }
 
-/// A map whose keys have been checked.
+/// The entries of a YAML map, for lookup by key.
 pub(super) struct Fields<'a> {
+    /// The map itself, at which errors about the whole map are reported.
     pub(super) field: &'a Field<'a>,
     entries: &'a [(String, Field<'a>)],
 }
@@ -299,6 +329,7 @@ impl<'a> Fields<'a> {
         self.entries.iter().find(|(known, _)| known == key).map(|(_, value)| value)
     }
 
+    /// Returns the field of a required key. Unlike [`Fields::require`], it fails even during an inspection.
     pub(super) fn need(&self, key: &str) -> Result<&'a Field<'a>, ConfigError> {
         self.get(key).ok_or_else(|| {
             let message = format!("`{}` is missing", join(&self.field.path, key));
@@ -306,7 +337,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// The value of `key`, if it is there, as `read` reads it.
+    /// Parses the value of an optional key with `read`. Returns `None` if the key is absent, or if an inspection has
+    /// recorded the value's error.
     pub(super) fn read<T>(
         &self,
         key: &str,
@@ -315,7 +347,7 @@ impl<'a> Fields<'a> {
         self.get(key).map_or(Ok(None), |value| value.recover(read))
     }
 
-    /// A required value. An inspection continues with `substitute` if it is missing or invalid.
+    /// Parses the value of a required key. If it is missing or invalid, an inspection continues with the YAML `substitute`.
     pub(super) fn require<T>(
         &self,
         key: &str,
@@ -326,8 +358,10 @@ impl<'a> Fields<'a> {
         self.read_or(key, substitute, read)
     }
 
-    /// The value of `key`, or what `read` makes of the default: YAML, as the file would have it. So `config show` can
-    /// show it, and only what follows from other keys needs another way.
+    /// Parses the value of `key` with `read`, or parses `default` if the key is absent.
+    ///
+    /// The default is YAML, so that `config show` can print it. Use this method for every default that does not depend
+    /// on other keys.
     pub(super) fn read_or<T>(
         &self,
         key: &str,
@@ -342,7 +376,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A boolean of YAML 1.1. Tools such as Helm rewrite one spelling as another.
+/// Parses a boolean in the spellings of YAML 1.1. All are accepted, because tools such as Helm rewrite one as another.
 pub(super) fn switch(text: &str) -> Option<bool> {
     match &*text.to_ascii_lowercase() {
         "true" | "yes" | "on" => Some(true),
@@ -351,7 +385,7 @@ pub(super) fn switch(text: &str) -> Option<bool> {
     }
 }
 
-/// The path of `key` in the map at `path`.
+/// Returns the path of `key` in the map at `path`.
 pub(super) fn join(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }

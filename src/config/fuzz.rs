@@ -1,5 +1,8 @@
-//! Any text is an error or a configuration that `config show` gives back, and no secret gets out: `fuzz/` and
-//! `tests/fuzz.rs` try it.
+//! Provides the fuzz target for the configuration parser, which `fuzz/` and `tests/fuzz.rs` run, and helpers with which
+//! other fuzz targets build configurations.
+//!
+//! Any input must yield an error or a configuration that survives a round trip through `config show`. Neither the
+//! error nor that output may reveal a secret.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,10 +10,10 @@ use std::path::{Path, PathBuf};
 use super::expand::Expander;
 use super::{Config, route, yaml};
 
-/// What every file holds that a configuration refers to.
+/// The content of every file that a configuration references. Finding it in the output shows a leak.
 const CONTENT: &str = "hush-hush";
 
-/// Without the environment and without the disk.
+/// Parses a configuration with an empty environment and without disk access.
 pub(crate) fn parse(text: &str) -> Result<Config, String> {
     let config = Config::parse_with(text, None, &|_| None, &read);
     config.map_err(|error| error.to_string())
@@ -20,34 +23,41 @@ fn read(_: &Path) -> io::Result<String> {
     Ok(CONTENT.to_owned())
 }
 
-/// `config` with the `routes` of this text, if they can be read: that takes a hundredth of the time.
+/// Returns a copy of `config` with the `routes` section of the YAML `text`, or `None` if that is invalid. This is about
+/// a hundred times faster than parsing a whole configuration.
 pub(crate) fn with_routes(config: &Config, text: &str) -> Option<Config> {
-    let expander = Expander::new(&|_| None, &read, PathBuf::new());
-    let root = yaml::parse(text, &expander).ok()?;
+    let context = Expander::new(&|_| None, &read, PathBuf::new());
+    let root = yaml::parse(text, &context).ok()?;
+    // The route parser takes each sink's settings as an `Option`, in which `None` is an invalid sink.
     let sinks = Vec::from_iter(config.sinks.iter().cloned().map(|(name, sink)| (name, Some(sink))));
-    let routes = route::routes(&root.open().ok()?, &sinks, &route::POSTGRES).ok()?;
+    let root_fields = root.open().ok()?;
+    let routes = route::routes(&root_fields, &sinks, &route::POSTGRES).ok()?;
     Some(Config { routes, ..config.clone() })
 }
 
-/// Whether anything but a secret comes from a file: an error may quote a name.
+/// Whether `text` uses `${file:…}` for a setting other than a password or a token. An error may quote such a value.
 fn has_names(text: &str) -> bool {
-    let mut before: Vec<&str> = text.split("${file:").collect();
-    before.pop();
-    let is_secret = |text: &str| text.ends_with("password: ") || text.ends_with("token: ");
-    before.iter().any(|text| !is_secret(text.trim_end_matches(['"', '\''])))
+    // Every piece but the last is the text before a file reference, and so ends with the key of that setting.
+    let mut prefixes: Vec<&str> = text.split("${file:").collect();
+    prefixes.pop();
+    let ends_with_secret_key =
+        |text: &str| text.ends_with("password: ") || text.ends_with("token: ");
+    prefixes.iter().any(|text| !ends_with_secret_key(text.trim_end_matches(['"', '\''])))
 }
 
+/// Parses `bytes` as a configuration, and panics if a secret leaks or the round trip changes the result.
 pub fn configuration(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
+    // An input that contains the secret itself would be mistaken for a leak.
     if text.contains(CONTENT) {
         return;
     }
     match parse(text) {
         Err(error) => assert!(!error.contains(CONTENT) || has_names(text), "{error}"),
-        Ok(Config { shown, .. }) => {
-            assert!(!shown.contains(CONTENT), "{shown}");
-            let again = parse(&shown).unwrap_or_else(|error| panic!("{error}:\n{shown}"));
-            assert_eq!(again.shown, shown);
+        Ok(Config { shown: printed, .. }) => {
+            assert!(!printed.contains(CONTENT), "{printed}");
+            let reparsed = parse(&printed).unwrap_or_else(|error| panic!("{error}:\n{printed}"));
+            assert_eq!(reparsed.shown, printed);
         }
     }
 }

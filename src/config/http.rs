@@ -1,4 +1,5 @@
-//! `http`: the relay's endpoint for metrics, probes, status and an operator's requests.
+//! Parses the `http` section, which configures the relay's own endpoint for metrics, health probes, status and
+//! operators' requests.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -7,13 +8,17 @@ use super::field::{Field, switch};
 use super::tls::tls;
 use super::{ConfigError, Location, Secret, TlsFiles};
 
-/// The address at which probes and Prometheus reach a pod. The Helm chart sets it.
+/// The variable with the IP address at which Kubernetes probes and Prometheus reach the pod. The Helm chart sets it.
 const POD_IP_VARIABLE: &str = "PGOUTBOX_POD_IP";
 
+/// The parsed section, which `config::root` copies into the configuration.
 #[derive(Default)]
 pub(super) struct HttpSettings {
+    /// The address to listen on. `None` disables the endpoint.
     pub(super) listen: Option<SocketAddr>,
+    /// The bearer token for requests that change state.
     pub(super) token: Option<Secret>,
+    /// Whether the web UI shows excerpts of payloads.
     pub(super) show_payloads: bool,
     pub(super) tls: Option<HttpTls>,
 }
@@ -23,12 +28,13 @@ pub(super) struct HttpSettings {
 pub struct HttpTls {
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// For commands that reach a relay with another certificate.
+    /// The CA with which commands verify a relay whose certificate is not `cert_file`.
     pub ca_file: Option<PathBuf>,
 }
 
 impl HttpTls {
-    /// Commands connect by IP address, which certificates rarely name, so they also accept exactly this certificate.
+    /// Returns the TLS settings with which commands connect to the endpoint. They connect by IP address, which
+    /// certificates rarely name, so they also accept exactly the certificate in `cert_file`.
     pub fn client(&self) -> TlsFiles {
         TlsFiles {
             ca_file: self.ca_file.clone(),
@@ -45,7 +51,7 @@ impl HttpTls {
     }
 }
 
-/// `off`, an address, or a map.
+/// Parses the section, which is either a map or just the value of `listen`.
 pub(super) fn http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
     if !field.is_map() {
         return Ok(HttpSettings { listen: listen(field)?, ..HttpSettings::default() });
@@ -53,8 +59,8 @@ pub(super) fn http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
     let fields = field.fields(&["listen", "token", "show_payloads", "tls"])?;
     let token = fields.read("token", Field::bearer_token)?;
     let yes_no = [("true", true), ("false", false)];
-    let show_payloads = fields.read_or("show_payloads", "false", |f| f.choice(&yes_no))?;
-    // Every address of the pod's family, so that commands and `kubectl port-forward` can still use loopback.
+    let show_payloads = fields.read_or("show_payloads", "false", |field| field.choice(&yes_no))?;
+    // A pod listens on all addresses of its IP family, so that commands and `kubectl port-forward` can still use loopback.
     let default = match pod_ip(field)? {
         None => "127.0.0.1:7432",
         Some(IpAddr::V4(_)) => "0.0.0.0:7432",
@@ -68,6 +74,7 @@ pub(super) fn http(field: &Field<'_>) -> Result<HttpSettings, ConfigError> {
     })
 }
 
+/// Returns the address in [`POD_IP_VARIABLE`], if it is set. `field` only provides access to the environment.
 pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {
     let text = (field.expander.env)(POD_IP_VARIABLE).filter(|text| !text.is_empty());
     text.map(|text| text.parse()).transpose().map_err(|_| {
@@ -76,16 +83,20 @@ pub(super) fn pod_ip(field: &Field<'_>) -> Result<Option<IpAddr>, ConfigError> {
     })
 }
 
+/// Parses the listen address. Returns `None` for `off`.
 fn listen(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigError> {
-    let must = "must be `off` or an address and port, as in `127.0.0.1:7432`";
-    let any = if pod_ip(field)?.is_some_and(|ip| ip.is_ipv6()) { "[::]" } else { "0.0.0.0" };
-    field.parsed(must, |text| {
+    let requirement = "must be `off` or an address and port, as in `127.0.0.1:7432`";
+    let wildcard_host =
+        if pod_ip(field)?.is_some_and(|ip| ip.is_ipv6()) { "[::]" } else { "0.0.0.0" };
+    field.parsed(requirement, |text| {
         if switch(text) == Some(false) {
+            // The value is valid, and disables the endpoint.
             return Some(None);
         }
         let address = match text.rsplit_once(':')? {
-            // The chart writes `0.0.0.0` for an image that may be older, and probes use the pod's address family.
-            ("" | "0.0.0.0", port) => format!("{any}:{port}"),
+            // In an IPv6 pod, `0.0.0.0` also means `[::]`, because probes use the pod's address. The Helm chart
+            // writes `0.0.0.0` to stay compatible with older images.
+            ("" | "0.0.0.0", port) => format!("{wildcard_host}:{port}"),
             (host, port) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
             _ => text.to_owned(),
         };
@@ -143,13 +154,14 @@ mod tests {
 
     #[test]
     fn a_boolean_has_the_spellings_of_yaml() {
-        let shows = |text: &str| read(&format!("http: {{token: t, show_payloads: {text}}}"));
+        let parse_show_payloads =
+            |text: &str| read(&format!("http: {{token: t, show_payloads: {text}}}"));
         for (text, value) in
             [("True", true), ("yes", true), ("ON", true), ("FALSE", false), ("no", false)]
         {
-            assert_eq!(shows(text).unwrap().http_payloads, value, "{text}");
+            assert_eq!(parse_show_payloads(text).unwrap().http_payloads, value, "{text}");
         }
-        assert!(shows("YES").unwrap().shown.contains("show_payloads: true\n"));
-        assert!(shows("maybe").is_err());
+        assert!(parse_show_payloads("YES").unwrap().shown.contains("show_payloads: true\n"));
+        assert!(parse_show_payloads("maybe").is_err());
     }
 }

@@ -1,4 +1,7 @@
-//! `sinks.NAME.http`, and the `path` of its routes.
+//! Parses `sinks.NAME.http`, a sink that sends events as webhooks, and the `path` of its routes.
+//!
+//! Paths and headers can contain values from rows. The rules here keep such a value from redirecting a request, or from
+//! changing its framing or credentials.
 
 use std::time::Duration;
 
@@ -12,7 +15,10 @@ use super::field::Field;
 use super::percent::percent_encode;
 use super::{ConfigError, EndpointConfig, NameRules, TemplateText};
 
-/// Headers that frame or sign the request.
+const MAX_PATH_BYTES: usize = 2048;
+const MIN_SIGNING_KEY_BYTES: usize = 24;
+
+/// The headers that frame or sign the request. Neither the configuration nor a row may set them.
 const PROTOCOL_HEADERS: [&str; 11] = [
     "connection",
     "content-length",
@@ -26,7 +32,7 @@ const PROTOCOL_HEADERS: [&str; 11] = [
     "webhook-signature",
     "webhook-timestamp",
 ];
-/// Headers that choose the receiver or identify the sender. Only the sink may set them, never a row.
+/// The headers that choose the receiver or identify the sender. Only the sink's settings may set them, never a row.
 const SINK_HEADERS: [&str; 8] = [
     "authorization",
     "cookie",
@@ -42,13 +48,17 @@ const SINK_HEADER_PREFIXES: [&str; 3] = ["proxy-", "x-forwarded-", "x-http-metho
 #[derive(Clone, Debug)]
 pub struct HttpSinkConfig {
     pub endpoint: EndpointConfig,
-    /// The values are marked as sensitive.
+    /// The headers that are added to every request. Their values are flagged as sensitive, so `Debug` hides them.
     pub headers: HeaderMap,
+    /// The keys with which each request is signed, in the header `webhook-signature`.
     pub signing_keys: Vec<hmac::Key>,
+    /// The timeout of one request.
     pub timeout: Duration,
+    /// The maximum number of requests in flight.
     pub concurrency: usize,
 }
 
+/// The rules for this sink's destinations, which are paths below its URL. A request has no message key.
 pub(super) static PATH: NameRules = NameRules {
     word: "path",
     requirement: "at most 2048 URL characters that begin with `/` or `?`, with no segment that is empty, `.` or `..`, \
@@ -61,13 +71,13 @@ pub(super) static PATH: NameRules = NameRules {
 };
 
 impl HttpSinkConfig {
-    /// The parsed name, if an event may have this header.
+    /// Parses the name of a header that a route or a row sets. Returns `None` if it is invalid or reserved.
     pub fn event_header(name: &str) -> Option<HeaderName> {
         HeaderName::try_from(name).ok().filter(|name| {
             let name = name.as_str();
             !PROTOCOL_HEADERS.contains(&name)
                 && !SINK_HEADERS.contains(&name)
-                && !SINK_HEADER_PREFIXES.iter().any(|it| name.starts_with(it))
+                && !SINK_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         })
     }
 }
@@ -85,40 +95,44 @@ pub(super) fn http_sink(field: &Field<'_>) -> Result<HttpSinkConfig, ConfigError
         "concurrency",
     ])?;
     let url = fields.need("url")?;
-    if url.template()?.literal().is_none() {
+    let has_placeholders = url.template()?.literal().is_none();
+    if has_placeholders {
         return Err(url.invalid(
             "cannot depend on a row: move that part to the route, as in `path: /${aggregate_type}`",
         ));
     }
-    let keys = |field: &Field<'_>| field.one_or_more().iter().map(signing_key).collect();
+    let parse_keys = |field: &Field<'_>| field.one_or_more().iter().map(signing_key).collect();
     Ok(HttpSinkConfig {
         endpoint: endpoint_settings(&fields, "https://example.com/hooks")?,
         headers: fields.read("headers", headers)?.unwrap_or_default(),
-        signing_keys: fields.read("signing_secrets", keys)?.unwrap_or_default(),
-        timeout: fields.read_or("timeout", "15s", |it| it.duration(Duration::from_millis(100)))?,
+        signing_keys: fields.read("signing_secrets", parse_keys)?.unwrap_or_default(),
+        timeout: fields
+            .read_or("timeout", "15s", |field| field.duration(Duration::from_millis(100)))?,
         concurrency: fields.read_or("concurrency", "32", Field::count)?,
     })
 }
 
 fn headers(field: &Field<'_>) -> Result<HeaderMap, ConfigError> {
     let header = |(name, field): (&str, &Field<'_>)| {
-        let name =
-            HeaderName::try_from(name).ok().filter(|it| !PROTOCOL_HEADERS.contains(&it.as_str()));
+        let name = HeaderName::try_from(name)
+            .ok()
+            .filter(|parsed| !PROTOCOL_HEADERS.contains(&parsed.as_str()));
         let name = name.ok_or_else(|| field.invalid("has an invalid or reserved name"))?;
-        let mut value = field
-            .hidden()
-            .parsed("must not contain control characters", |it| HeaderValue::try_from(it).ok())?;
+        let mut value = field.hidden().parsed("must not contain control characters", |text| {
+            HeaderValue::try_from(text).ok()
+        })?;
         value.set_sensitive(true);
         Ok((name, value))
     };
     field.named()?.into_iter().map(header).collect()
 }
 
+/// Parses a signing secret in the Standard Webhooks format: Base64 with the optional prefix `whsec_`.
 fn signing_key(field: &Field<'_>) -> Result<hmac::Key, ConfigError> {
-    let must = "must be at least 24 bytes in base64: generate one with `echo whsec_$(openssl rand -base64 32)`";
-    field.hidden().parsed(must, |text| {
+    let requirement = "must be at least 24 bytes in base64: generate one with `echo whsec_$(openssl rand -base64 32)`";
+    field.hidden().parsed(requirement, |text| {
         let key = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(text)).ok()?;
-        (key.len() >= 24).then(|| hmac::Key::new(hmac::HMAC_SHA256, &key))
+        (key.len() >= MIN_SIGNING_KEY_BYTES).then(|| hmac::Key::new(hmac::HMAC_SHA256, &key))
     })
 }
 
@@ -132,17 +146,24 @@ fn path(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     PATH.check(field, field.template()?)
 }
 
+/// Whether `text` is a path or query that cannot lead outside the sink's URL.
 fn is_path(text: &str) -> bool {
-    let path = text.split('?').next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
-    text.len() <= 2048
+    let without_query = text.split('?').next().unwrap_or_default();
+    // A server may decode `%2e` to a dot before it resolves `..`.
+    let path = without_query.to_ascii_lowercase().replace("%2e", ".");
+    text.len() <= MAX_PATH_BYTES
         && text.starts_with(['/', '?'])
         && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\".contains(&byte))
         && !path.contains("//")
         && path.split('/').all(|segment| !matches!(segment, "." | ".."))
 }
 
-/// Encoding a slash is not enough: nginx and others decode it before they match the path.
+/// Percent-encodes a column's `value`, which follows `before` in the rendered path.
+///
+/// Outside the query, it returns `None` for a value that is empty or has a slash or backslash. Encoding a slash is not
+/// enough, because nginx and other servers decode it before they match the path.
 fn escape(before: &[u8], value: &[u8]) -> Option<String> {
     let is_one_segment = !value.is_empty() && !value.iter().any(|byte| b"/\\".contains(byte));
-    (is_one_segment || before.contains(&b'?')).then(|| percent_encode(value))
+    let is_in_query = before.contains(&b'?');
+    (is_one_segment || is_in_query).then(|| percent_encode(value))
 }

@@ -1,13 +1,13 @@
-//! Files beside the configuration file that a relay reads: secrets that went into the configuration,
-//! and certificates that connections read.
+//! Detects changes in the files that are read only once per configuration, such as secrets in `${file:…}` and Kafka's
+//! certificates.
 //!
-//! Others replace them (a secret store, Kubernetes) without notice. So the relay remembers what was
-//! in them.
+//! A secret store or Kubernetes can replace them without notice. The relay therefore keeps a hash of each file, checks
+//! it periodically, and reloads when it differs. Files that every connection reads again are not watched.
 
 use std::hash::BuildHasher;
 use std::path::{Path, PathBuf};
 
-/// One file, and what was in it.
+/// A watched file, with a hash of the content that it had when the configuration was loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InputFile {
     path: PathBuf,
@@ -24,10 +24,12 @@ impl InputFile {
         &self.path
     }
 
-    /// Whether something else is in it now. A file that cannot be read is being replaced, or whoever
-    /// needs it will report it.
+    /// Whether the file's content has changed. An unreadable file counts as unchanged: either it is being replaced, or
+    /// the code that needs it will report the error.
     pub fn has_changed(&self) -> bool {
-        std::fs::read(&self.path).is_ok_and(|it| Self::new(self.path.clone(), &it) != *self)
+        let Ok(content) = std::fs::read(&self.path) else { return false };
+        let current = Self::new(self.path.clone(), &content);
+        current != *self
     }
 }
 
@@ -44,7 +46,7 @@ mod tests {
         write("password", "read again by each connection");
         write("token", "old\n");
         write("ca.pem", "ca");
-        // Those of RabbitMQ are read again too.
+        // Like the database password, RabbitMQ's certificates are read again by each connection.
         write("other.pem", "ca");
         let text = format!(
             "
@@ -59,12 +61,16 @@ routes: [{{sink: tasks}}]
         );
         let file = folder.path().join("relay.yaml");
         let config = Config::parse(&text, Some(file), &|_| None).unwrap();
-        let names = |file: &InputFile| file.path().file_name().unwrap().to_owned();
-        let known: Vec<_> = config.inputs.iter().map(names).collect();
-        assert_eq!(known, ["token", "ca.pem"]);
+
+        let file_name = |file: &InputFile| file.path().file_name().unwrap().to_owned();
+        let watched: Vec<_> = config.inputs.iter().map(file_name).collect();
+        assert_eq!(watched, ["token", "ca.pem"]);
         assert!(!config.inputs.iter().any(InputFile::has_changed));
+
         write("token", "new\n");
         assert!(config.inputs[0].has_changed() && !config.inputs[1].has_changed());
+
+        // A missing file does not count as changed.
         std::fs::remove_file(folder.path().join("token")).unwrap();
         assert!(!config.inputs[0].has_changed());
     }

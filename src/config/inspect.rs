@@ -1,6 +1,8 @@
-//! Reads a configuration without its secrets, and continues after errors (`config validate`, `config test`).
+//! Implements the *inspection* of a configuration, for `config validate` and `config test`. An inspection reports all
+//! errors instead of only the first, and works even if the referenced variables and secret files are unavailable.
 //!
-//! The parser is the usual one. Where it would stop, [`Field::recover`] records the error and the caller takes a default.
+//! It uses the ordinary parser. Where that would stop, [`Field::read_or_record_error`] records the error, and the
+//! caller continues with a default.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -10,28 +12,31 @@ use super::expand::Expander;
 use super::field::{Field, Yaml};
 use super::{Config, ConfigError, Location, text, yaml};
 
-/// Replaces a variable or file that is not available.
+/// The text that replaces an unavailable variable or file.
 const UNSET: &str = "unset";
 
+/// The result of an inspection.
 #[derive(Debug, Default)]
 pub struct Inspection {
-    /// Has substitutes for invalid and unresolved values, so no relay may run with it.
+    /// The configuration, unless an error ended the parsing. It has substitutes for invalid and unresolved values, so
+    /// no relay may run with it.
     pub config: Option<Config>,
     pub errors: Vec<ConfigError>,
     pub unresolved: Vec<Unresolved>,
-    /// Of each key, by its path.
+    /// The location of each key outside lists, by its dotted path, such as `source.postgres.url`.
     pub locations: HashMap<String, Location>,
 }
 
 /// A value that refers to an unavailable variable or file.
 #[derive(Debug)]
 pub struct Unresolved {
+    /// The dotted path of the value's key.
     pub path: String,
     pub location: Location,
     pub reason: String,
 }
 
-/// What the parser has skipped so far.
+/// The errors and unresolved values that an inspection has found so far.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
     errors: RefCell<Vec<ConfigError>>,
@@ -39,33 +44,47 @@ pub(super) struct Recovery {
 }
 
 impl Inspection {
-    /// Fails only if the file cannot be read.
+    /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file cannot be read.
     pub fn load(file: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
         Ok(Self::of(&super::read_file(file)?, file, &super::environment(shard_flag)))
     }
 
+    /// Inspects `text`, which is the content of `file`. `env` looks up environment variables.
     pub fn of(text: &str, file: &Path, env: &dyn Fn(&str) -> Option<String>) -> Self {
-        let mut expander =
+        let mut context =
             Expander::new(env, &text::read_verbatim, file.parent().unwrap_or(file).to_owned());
-        expander.recovery = Some(Recovery::default());
+        context.recovery = Some(Recovery::default());
         let mut locations = HashMap::new();
-        let parsed = yaml::parse(text, &expander).and_then(|root| {
+        let parsed = yaml::parse(text, &context).and_then(|root| {
             locate(&root, &mut locations);
             root.recover(super::root::config)
         });
-        let (mut errors, unresolved) = expander
-            .recovery
-            .as_ref()
-            .map(|it| (it.errors.take(), it.unresolved.take()))
-            .unwrap_or_default();
-        let config = parsed.map_err(|error| errors.push(error)).unwrap_or_default();
-        errors.retain(|error| unresolved.iter().all(|it| it.location != error.location));
+
+        let (mut errors, unresolved) = match &context.recovery {
+            Some(log) => (log.errors.take(), log.unresolved.take()),
+            None => (Vec::new(), Vec::new()),
+        };
+        let config = match parsed {
+            Ok(config) => config,
+            Err(error) => {
+                errors.push(error);
+                None
+            }
+        };
+
+        // An error at an unresolved value is about its substitute, not about what the user wrote.
+        errors.retain(|error| unresolved.iter().all(|value| value.location != error.location));
         errors.sort_by_key(|it| it.location);
         errors.dedup_by(|a, b| a.location == b.location && a.message == b.message);
-        let errors = errors.into_iter().map(|error| expander.mistakes.explain(error)).collect();
-        let likely_mistakes = expander.mistakes.take_warnings();
+        // A likely mistake in an invalid value becomes a part of its error. The other likely mistakes become warnings.
+        let errors = errors.into_iter().map(|error| context.mistakes.explain(error)).collect();
+        let likely_mistakes = context.mistakes.take_warnings();
         Self {
-            config: config.map(|it| Config { file: Some(file.to_owned()), likely_mistakes, ..it }),
+            config: config.map(|config| Config {
+                file: Some(file.to_owned()),
+                likely_mistakes,
+                ..config
+            }),
             errors,
             unresolved,
             locations,
@@ -74,47 +93,53 @@ impl Inspection {
 }
 
 impl Field<'_> {
-    /// What `read` makes of this value. During an inspection, its error is recorded and the result is `None`.
+    /// Parses this value with `read`. During an inspection, an error is recorded and the result is `Ok(None)`.
+    /// Otherwise, the error is returned.
     pub(super) fn recover<'s, T>(
         &'s self,
         read: impl FnOnce(&'s Self) -> Result<T, ConfigError>,
     ) -> Result<Option<T>, ConfigError> {
-        let before = self.error_count();
+        let errors_before = self.error_count();
         match read(self) {
             Ok(value) => Ok(Some(value)),
-            // A complaint about the whole map or list probably follows from the part that was skipped.
-            Err(error) if error.location == self.location && self.error_count() > before => {
+            // An error about a whole map or list is dropped if one of its entries had an error, which probably caused it.
+            Err(error) if error.location == self.location && self.error_count() > errors_before => {
                 Ok(None)
             }
             Err(error) => self.record(error).map(|()| None),
         }
     }
 
-    /// Returns the error, unless an inspection records it.
+    /// Records `error` during an inspection, so that parsing continues. Otherwise, it returns the error.
     pub(super) fn record(&self, error: ConfigError) -> Result<(), ConfigError> {
-        let Some(recovery) = &self.expander.recovery else { return Err(error) };
-        recovery.errors.borrow_mut().push(error);
+        let Some(log) = &self.expander.recovery else { return Err(error) };
+        log.errors.borrow_mut().push(error);
         Ok(())
     }
 
+    /// Returns the number of errors that have been recorded for the whole file. It is 0 outside an inspection.
     pub(super) fn error_count(&self) -> usize {
-        self.expander.recovery.as_ref().map_or(0, |it| it.errors.borrow().len())
+        self.expander.recovery.as_ref().map_or(0, |log| log.errors.borrow().len())
     }
 
-    /// Returns `reason` as the error, or a substitute during an inspection.
+    /// Handles a variable or file in this value that is unavailable for `reason`. An inspection records that once per
+    /// value, and gets a substitute text. Otherwise, `reason` is returned as the error.
     pub(super) fn unresolved(&self, reason: String) -> Result<String, String> {
-        let Some(recovery) = &self.expander.recovery else { return Err(reason) };
-        let mut all = recovery.unresolved.borrow_mut();
-        if all.iter().all(|it| it.path != self.path) {
-            all.push(Unresolved { path: self.path.clone(), location: self.location, reason });
+        let Some(log) = &self.expander.recovery else { return Err(reason) };
+        let mut recorded = log.unresolved.borrow_mut();
+        if recorded.iter().all(|it| it.path != self.path) {
+            recorded.push(Unresolved { path: self.path.clone(), location: self.location, reason });
         }
         Ok(UNSET.to_owned())
     }
 }
 
+/// Adds the key locations of `field` and of its nested maps to `locations`, by path.
 fn locate(field: &Field<'_>, locations: &mut HashMap<String, Location>) {
     locations.insert(field.path.clone(), field.key_location);
     if let Yaml::Map(entries) = &field.yaml {
-        entries.iter().for_each(|(_, value)| locate(value, locations));
+        for (_, value) in entries {
+            locate(value, locations);
+        }
     }
 }
