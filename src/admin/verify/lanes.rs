@@ -1,4 +1,7 @@
-//! The topics that are compared, and what their partitions still have.
+//! Tracks the Kafka partitions that `pgoutbox verify` reads, and which of their records Kafka may have removed.
+//!
+//! Each partition gets a *partition index* that is unique across all topics and sinks, so that an event in memory can
+//! refer to its sink, topic and partition with one number.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,24 +9,31 @@ use std::sync::Arc;
 use super::compared::PartitionRest;
 use crate::sink::kafka::log::{PartitionSpan, TopicLogs};
 
+/// The deletion cutoff of a partition that has lost records, until its oldest remaining record has been read.
+const ALL_MAY_BE_DELETED: i64 = i64::MAX;
+
 /// A topic of one sink.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct ComparedTopic {
+    /// The sink's index in the configuration.
     pub(super) sink: usize,
     pub(super) name: Arc<str>,
 }
 
-/// All partitions of these topics, numbered.
+/// The partitions of all compared topics.
 #[derive(Debug, Default)]
 pub(super) struct PartitionTable {
-    /// The number of each topic's first partition, and how many it has.
+    /// The index of each topic's first partition, and its partition count.
     topics: HashMap<ComparedTopic, (u32, u32)>,
+    /// The topic and the Kafka partition number, by partition index.
     partitions: Vec<(ComparedTopic, u32)>,
+    /// Which records retention or compaction may have removed, by partition index.
     pub(super) kept: Vec<PartitionRest>,
 }
 
 impl PartitionTable {
-    /// The number of a partition; a topic that does not exist has one all the same.
+    /// Returns the partition's index, and registers its topic if that is new. A topic that does not exist counts as having
+    /// one partition, and a partition number that is too high stands for the last one.
     pub(super) fn lane(&mut self, topic: &ComparedTopic, partition: u32, logs: &TopicLogs) -> u32 {
         let (first, count) = match self.topics.get(topic) {
             Some(known) => *known,
@@ -32,6 +42,7 @@ impl PartitionTable {
         first + partition.min(count - 1)
     }
 
+    /// Registers a topic with `count` partitions. Returns the index of the first, and `count`.
     fn add(&mut self, topic: &ComparedTopic, count: u32) -> (u32, u32) {
         let first = u32::try_from(self.partitions.len()).unwrap_or(u32::MAX);
         self.partitions.extend((0..count).map(|partition| (topic.clone(), partition)));
@@ -50,30 +61,34 @@ impl PartitionTable {
         self.topics.contains_key(topic)
     }
 
-    pub(super) fn at(&self, lane: u32) -> Option<&(ComparedTopic, u32)> {
-        self.partitions.get(lane as usize)
+    /// Returns the topic and the Kafka partition number for a partition index.
+    pub(super) fn at(&self, partition_index: u32) -> Option<&(ComparedTopic, u32)> {
+        self.partitions.get(partition_index as usize)
     }
 
-    /// Notes that a topic keeps only the last record of each key.
+    /// Records that a topic keeps only the last record of each key.
     pub(super) fn compact(&mut self, topic: &ComparedTopic) {
-        for ((its, _), kept) in self.partitions.iter().zip(&mut self.kept) {
-            kept.is_compacted |= its == topic;
+        for ((partition_topic, _), retention) in self.partitions.iter().zip(&mut self.kept) {
+            if partition_topic == topic {
+                retention.is_compacted = true;
+            }
         }
     }
 
-    /// Of a partition whose beginning was deleted, nothing is known up to its first record that is left.
-    pub(super) fn begin(&mut self, lane: u32, span: &PartitionSpan) {
-        if let Some(kept) = self.kept.get_mut(lane as usize) {
-            kept.deleted_until = span.is_cut.then_some(i64::MAX);
+    /// Resets the partition's deletion cutoff before the offsets in `span` are read. If Kafka has deleted the start of the
+    /// requested range, any record may be gone until [`Self::observe_timestamp`] has seen the oldest remaining one.
+    pub(super) fn begin(&mut self, partition_index: u32, span: &PartitionSpan) {
+        if let Some(retention) = self.kept.get_mut(partition_index as usize) {
+            retention.deleted_until = span.is_cut.then_some(ALL_MAY_BE_DELETED);
         }
     }
 
-    /// Notes the time of a partition's record, the first ones first.
-    pub(super) fn hear(&mut self, lane: u32, time: i64) {
-        if let Some(kept) = self.kept.get_mut(lane as usize)
-            && kept.deleted_until == Some(i64::MAX)
+    /// Takes a record's timestamp as the deletion cutoff, if that is still undetermined. Call it in offset order.
+    pub(super) fn hear(&mut self, partition_index: u32, timestamp_ms: i64) {
+        if let Some(retention) = self.kept.get_mut(partition_index as usize)
+            && retention.deleted_until == Some(ALL_MAY_BE_DELETED)
         {
-            kept.deleted_until = Some(time);
+            retention.deleted_until = Some(timestamp_ms);
         }
     }
 }

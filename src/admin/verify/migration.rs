@@ -1,7 +1,8 @@
 //! Compares records that Debezium has written with those that the configuration would send (`pgoutbox verify --migration`).
 //!
-//! It starts from a sample of records and looks up their rows, so it needs neither the slot nor the relay's state. Expected
-//! records always come from the router. A record whose row was deleted is compared with that of a stand-in row.
+//! It starts from a sample of records and looks up their rows, so it needs neither the slot nor the relay's state.
+//! The expected records always come from the relay's router. If a record's row was deleted, a made-up *stand-in row* is
+//! routed instead, and only the encodings and header names are compared.
 
 mod report;
 mod tables;
@@ -26,8 +27,9 @@ use crate::postgres::client::{Settings, connect};
 use crate::primitives::failure::Failure;
 use crate::sink::kafka::log::SampleRange;
 
-/// How many other topics are searched for Debezium's records, and how many records of each partition.
+/// The maximum number of topics outside the configuration that are searched for Debezium's records.
 const SEARCHED_TOPICS: usize = 100;
+/// The number of records per partition that this search reads.
 const SEARCHED_RECORDS: u32 = 10;
 
 /// The command's arguments.
@@ -36,12 +38,14 @@ pub struct MigrationRequest<'a> {
     pub since: Option<&'a str>,
     pub until: Option<&'a str>,
     pub topic: Option<&'a str>,
-    /// Records per partition.
+    /// The number of records to compare per partition.
     pub sample: u32,
 }
 
+/// Receives a description of the current step, and its completed fraction.
 type Progress<'a> = &'a mut dyn FnMut(&str, f64);
 
+/// The state of one run of `pgoutbox verify --migration`.
 struct Migration<'a> {
     matcher: Matcher<'a>,
     range: SampleRange,
@@ -49,26 +53,29 @@ struct Migration<'a> {
     report: MigrationReport,
 }
 
-/// Runs the comparison; `tell` receives its progress.
+/// Compares a sample of Debezium's records with the configuration, and returns the differences.
 pub async fn compare(
     config: &Config<PostgresConfig>,
     request: MigrationRequest<'_>,
-    tell: Progress<'_>,
+    on_progress: Progress<'_>,
 ) -> Result<MigrationReport, Failure> {
     let session = connect(&Settings::of(config)?, "pgoutbox verify").await?;
-    let millis = async |text| {
+    let parse_unix_millis = async |text| {
         parse_time(&session, text).await.map(|time| time.map(|it| it.as_micros() / 1000))
     };
-    let since = millis(request.since).await?;
-    let until = millis(request.until).await?;
+    let since = parse_unix_millis(request.since).await?;
+    let until = parse_unix_millis(request.until).await?;
+
     let clusters = Cluster::all(config).await?;
     let mut config = config.clone();
+    // Load the routes' schemas from their registries, so that the router can encode records.
     registry::ask(&mut config.routes, registry::LoadPurpose::Command).await?;
     let tables = OutboxTables::read(&session, &config).await?;
+
     let mut migration = Migration {
         matcher: Matcher::new(&config, &tables),
         range: SampleRange { since, until, count: request.sample },
-        tell,
+        tell: on_progress,
         report: MigrationReport::default(),
     };
     match request.topic {
@@ -83,6 +90,7 @@ pub async fn compare(
 }
 
 impl Migration<'_> {
+    /// Compares the topic given with `--topic` in every cluster that has it. Fails if none does.
     async fn compare_named(
         &mut self,
         clusters: &[Cluster<'_>],
@@ -99,18 +107,20 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Reads the configured topics, and searches the others only if some records are not found there.
+    /// Compares the topics that the configuration sends to. It also searches the cluster's other topics if a route could
+    /// produce any topic name, or if no record was found for some route or expected topic.
     async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
-        let of_rows = self.matcher.topics_of_rows(cluster).await?;
-        let (configured, others) = cluster.split_topics(&of_rows);
+        let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
+        let (configured, others) = cluster.split_topics(&topics_of_rows);
         self.compare_topics(cluster, configured).await?;
-        if cluster.has_open_route() || !self.gaps(cluster, &of_rows).is_empty() {
+        if cluster.has_open_route() || !self.gaps(cluster, &topics_of_rows).is_empty() {
             let found = self.search(cluster, others).await?;
             self.compare_topics(cluster, found).await?;
         }
-        let gaps = self.gaps(cluster, &of_rows);
-        self.report.skip_all(gaps);
-        if !of_rows.is_empty() && self.report.with_row == 0 && self.report.without_row > 0 {
+
+        let uncompared = self.gaps(cluster, &topics_of_rows);
+        self.report.skip_all(uncompared);
+        if !topics_of_rows.is_empty() && self.report.with_row == 0 && self.report.without_row > 0 {
             self.report.skip(
                 "the outbox has rows, but none has the ID of a sampled record; check the table's `columns.id`".to_owned(),
             );
@@ -118,12 +128,12 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// The routes and destinations for which no record has been compared.
-    fn gaps(&self, cluster: &Cluster<'_>, of_rows: &BTreeSet<String>) -> Vec<String> {
+    /// Returns a message for each route, and each of the sampled rows' topics, for which no record has been compared.
+    fn gaps(&self, cluster: &Cluster<'_>, topics_of_rows: &BTreeSet<String>) -> Vec<String> {
         let MigrationReport { routes, expected_topics, .. } = &self.report;
         let unused = cluster.routes().filter(|(index, _)| !routes.contains(index));
         let unused = unused.map(|(index, _)| format!("no record was found for `routes[{index}]`"));
-        let empty = of_rows.difference(expected_topics);
+        let empty = topics_of_rows.difference(expected_topics);
         let empty =
             empty.map(|it| format!("no record was found for rows that map to topic `{it}`"));
         unused.chain(empty).collect()
@@ -146,7 +156,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// The topics among `others` that hold the record of an outbox row.
+    /// Returns the topics among `others` that hold the record of an outbox row. `others` must be sorted with the likeliest
+    /// first. A topic whose records have event IDs but no rows is only reported as a possible match.
     async fn search(
         &mut self,
         cluster: &Cluster<'_>,
@@ -160,7 +171,7 @@ impl Migration<'_> {
         let mut possible = BTreeSet::new();
         while let Some((topic, records)) = batches.recv().await {
             (self.tell)("searching other topics", share(&others, &topic));
-            // The role need not have access to unrelated topics.
+            // Ignore read errors, because the Kafka principal need not have access to unrelated topics.
             let records = records.unwrap_or_default();
             let outcomes = self.matcher.compare(cluster, &topic, &records).await?;
             if outcomes.iter().any(|it| it.has_row) {
@@ -169,6 +180,7 @@ impl Migration<'_> {
                 possible.insert(topic.to_string());
             }
         }
+
         others.retain(|topic| possible.contains(topic) && !found.contains(topic));
         self.report.possible_topics.extend(others);
         if count > SEARCHED_TOPICS {
@@ -180,7 +192,7 @@ impl Migration<'_> {
     }
 }
 
-/// The fraction of `topics` that precede `topic`.
+/// Returns the fraction of `topics` that precede `topic`.
 #[expect(clippy::cast_precision_loss, reason = "only shown")]
 fn share(topics: &[String], topic: &str) -> f64 {
     topics.iter().position(|it| it == topic).unwrap_or_default() as f64 / topics.len() as f64

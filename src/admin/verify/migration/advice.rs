@@ -1,9 +1,13 @@
-//! Finds the columns of a row that Debezium's record was built from.
+//! Finds the columns of a row that Debezium's record was built from, so that `pgoutbox verify --migration` can suggest
+//! route settings that produce the same record. A suggestion is YAML, usually a template such as `'${column}'`.
 
 use crate::admin::verify::encoding::{decoded, members, respaced};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Value, time_micros, types};
 
-/// The column whose value a converter has turned into `bytes`.
+/// A shorter column value would occur in a topic name by chance.
+const MIN_TOPIC_PART_BYTES: usize = 2;
+
+/// Returns the name of the first column whose value a Kafka Connect converter could have encoded as `bytes`.
 pub(super) fn column<'r>(row: &'r OutboxEvent, bytes: &[u8]) -> Option<&'r str> {
     let content = decoded(bytes);
     let is_source = |(_, type_oid, text): &(&str, u32, &[u8])| match *type_oid {
@@ -16,43 +20,54 @@ pub(super) fn column<'r>(row: &'r OutboxEvent, bytes: &[u8]) -> Option<&'r str> 
     values(row).find(is_source).map(|(name, ..)| name)
 }
 
-/// A template for [`column`], as YAML.
+/// Returns the template `'${column}'` for the column that `bytes` came from, if there is one.
 pub(super) fn template(row: &OutboxEvent, bytes: &[u8]) -> Option<String> {
     column(row, bytes).map(|name| quoted(&format!("${{{name}}}")))
 }
 
-/// A template that gives `topic` for this row, as YAML. It uses the longest value that the name contains.
+/// Returns a template that gives `topic` for this row. It replaces the longest column value in the topic name with a
+/// placeholder. If the name contains no column value, the template is the name itself.
 pub(super) fn topic(row: &OutboxEvent, topic: &str) -> String {
-    let mut found = Vec::new();
-    for (name, _, text) in values(row).filter(|(.., text)| (2..=topic.len()).contains(&text.len()))
-    {
+    // Each candidate is the length of a template's constant text, and the template.
+    let mut candidates = Vec::new();
+    for (name, _, text) in values(row) {
+        if !(MIN_TOPIC_PART_BYTES..=topic.len()).contains(&text.len()) {
+            continue;
+        }
         let text = String::from_utf8_lossy(text);
         let forms = [
             ("", text.to_string()),
             ("|lower", text.to_lowercase()),
             ("|upper", text.to_uppercase()),
         ];
-        found.extend(forms.into_iter().find_map(|(filter, text)| {
-            let (before, after) = topic.rsplit_once(&text)?;
-            Some((before.len() + after.len(), format!("{before}${{{name}{filter}}}{after}")))
-        }));
+        for (filter, text) in forms {
+            if let Some((before, after)) = topic.rsplit_once(&text) {
+                let template = format!("{before}${{{name}{filter}}}{after}");
+                candidates.push((before.len() + after.len(), template));
+                break;
+            }
+        }
     }
-    quoted(found.iter().min_by_key(|(rest, _)| *rest).map_or(topic, |(_, template)| template))
+
+    let best = candidates.iter().min_by_key(|(constant_length, _)| *constant_length);
+    quoted(best.map_or(topic, |(_, template)| template))
 }
 
-/// The `value` setting for an envelope around the row's payload, if each member comes from a column.
+/// Returns the route's `value` setting that reproduces `value`, if that is an *envelope*: a JSON object whose first
+/// member `payload` holds the row's payload, and whose other members each come from a column.
 pub(super) fn envelope(row: &OutboxEvent, value: &[u8]) -> Option<String> {
     let mut members: Vec<_> = members(value)?.into_iter().collect();
     // Each member borrows from `value`, so addresses give the original order.
     members.sort_by_key(|(_, json)| json.get().as_ptr());
-    let (first, payload) = members.first()?;
-    if first != "payload" || column(row, payload.get().as_bytes())? != payload_column(row)? {
+    let (first_name, payload) = members.first()?;
+    if first_name != "payload" || column(row, payload.get().as_bytes())? != payload_column(row)? {
         return None;
     }
-    let member = |(name, json): &(String, &serde_json::value::RawValue)| {
+
+    let member_setting = |(name, json): &(String, &serde_json::value::RawValue)| {
         Some(format!("{}: {}", quoted(name), template(row, json.get().as_bytes())?))
     };
-    let members: Vec<String> = members.iter().map(member).collect::<Option<_>>()?;
+    let members: Vec<String> = members.iter().map(member_setting).collect::<Option<_>>()?;
     Some(format!("{{{}}}", members.join(", ")))
 }
 
@@ -65,7 +80,7 @@ pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// The name, type and text of each column that is not NULL.
+/// Returns the name, type OID and text of each column that is not NULL.
 fn values(row: &OutboxEvent) -> impl Iterator<Item = (&str, u32, &[u8])> {
     row.shape.columns.iter().zip(row.tuple.values()).filter_map(|(column, value)| match value {
         Value::Text(text) => Some((column.name.as_str(), column.type_oid, text)),
@@ -73,7 +88,7 @@ fn values(row: &OutboxEvent) -> impl Iterator<Item = (&str, u32, &[u8])> {
     })
 }
 
-/// Whether `content` is the time `text` in ISO 8601, or in milliseconds or microseconds since 1970.
+/// Returns whether `content` is the PostgreSQL timestamp `text` in ISO 8601, or in Unix milliseconds or microseconds.
 fn is_time(text: &[u8], content: &[u8]) -> bool {
     let (Some(micros), Ok(content)) = (time_micros(text), str::from_utf8(content)) else {
         return false;

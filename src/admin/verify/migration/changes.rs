@@ -1,25 +1,33 @@
-//! The changes to a route's settings that are tried as fixes.
+//! Lists the changes to a route's settings that `pgoutbox verify --migration` tries when a record differs from Debezium's.
+//!
+//! The first candidate that makes the records match is suggested as the fix, so each list has the smallest changes first.
 
 use crate::config::{Converter, Decimals, MessageConfig, TimePrecision};
 
+/// A new value for one setting of a route.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SettingChange {
     Key(Converter),
     Headers(Converter),
     Value(Converter),
+    /// Whether the payload is sent as structured JSON instead of a string.
     ExpandPayload(bool),
+    /// Whether an expanded payload keeps its null members.
     KeepNulls(bool),
+    /// Whether an expanded payload keeps its empty arrays.
     KeepEmptyArrays(bool),
     Times(TimePrecision),
     Decimals(Decimals),
+    /// Whether an empty payload is sent as a tombstone.
     Tombstones(bool),
 }
 
-/// Changes that are made together. Each list of these starts with the smallest.
+/// Changes that are tried together, as one candidate fix.
 pub(super) type ChangeSet = Vec<SettingChange>;
 
 const CONVERTERS: [Converter; 3] = [Converter::String, Converter::Json, Converter::JsonWithSchema];
 
+/// Every way to encode times and decimals. These settings can affect keys, headers and values.
 const TYPE_MODES: [SettingChange; 6] = [
     SettingChange::Times(TimePrecision::Adaptive),
     SettingChange::Times(TimePrecision::AdaptiveTimeMicroseconds),
@@ -29,27 +37,38 @@ const TYPE_MODES: [SettingChange; 6] = [
     SettingChange::Decimals(Decimals::String),
 ];
 
+/// Returns the candidate fixes for a key that differs.
 pub(super) fn key_fixes() -> Vec<ChangeSet> {
     CONVERTERS.map(SettingChange::Key).into_iter().chain(TYPE_MODES).map(|it| vec![it]).collect()
 }
 
+/// Returns the candidate fixes for a header that differs.
 pub(super) fn header_fixes() -> Vec<ChangeSet> {
     let converters = [Converter::Simple].into_iter().chain(CONVERTERS);
     converters.map(SettingChange::Headers).chain(TYPE_MODES).map(|it| vec![it]).collect()
 }
 
+/// Returns the candidate fixes for a value that differs.
 pub(super) fn value_fixes() -> Vec<ChangeSet> {
     use SettingChange::{ExpandPayload, KeepEmptyArrays, KeepNulls, Tombstones, Value};
-    let flags = [ExpandPayload, KeepNulls, KeepEmptyArrays, Tombstones];
-    let flags = flags.into_iter().flat_map(|flag| [flag(true), flag(false)]);
-    let single = flags.chain(CONVERTERS.map(Value)).chain(TYPE_MODES).map(|it| vec![it]);
-    let pairs =
-        |converter| [true, false].map(|expands| vec![Value(converter), ExpandPayload(expands)]);
-    single.chain(CONVERTERS.into_iter().flat_map(pairs)).collect()
+    let mut fixes = Vec::new();
+    for boolean_setting in [ExpandPayload, KeepNulls, KeepEmptyArrays, Tombstones] {
+        fixes.push(vec![boolean_setting(true)]);
+        fixes.push(vec![boolean_setting(false)]);
+    }
+    fixes.extend(CONVERTERS.map(|converter| vec![Value(converter)]));
+    fixes.extend(TYPE_MODES.map(|mode| vec![mode]));
+
+    // Expanding the payload requires a JSON converter, so the two settings may have to change together.
+    for converter in CONVERTERS {
+        fixes.push(vec![Value(converter), ExpandPayload(true)]);
+        fixes.push(vec![Value(converter), ExpandPayload(false)]);
+    }
+    fixes
 }
 
 impl SettingChange {
-    /// The setting's path within the route, and its new value.
+    /// Returns the setting's path within the route, and its new value.
     pub(super) fn text(self) -> (&'static str, &'static str) {
         let flag = |is_set| if is_set { "true" } else { "false" };
         match self {
@@ -86,9 +105,15 @@ impl SettingChange {
             (Self::Key(converter), _) => converters.key = Some(converter),
             (Self::Headers(converter), _) => converters.headers = Some(converter),
             (Self::Value(converter), _) => converters.value = Some(converter),
-            (Self::ExpandPayload(is_set), it) => *it = is_set.then(|| it.unwrap_or_default()),
-            (Self::KeepNulls(is_set), Some(it)) => it.keeps_nulls = is_set,
-            (Self::KeepEmptyArrays(is_set), Some(it)) => it.keeps_empty_arrays = is_set,
+            // An expansion that is already enabled keeps its options.
+            (Self::ExpandPayload(true), expansion) => {
+                *expansion = Some(expansion.unwrap_or_default())
+            }
+            (Self::ExpandPayload(false), expansion) => *expansion = None,
+            (Self::KeepNulls(is_set), Some(expansion)) => expansion.keeps_nulls = is_set,
+            (Self::KeepEmptyArrays(is_set), Some(expansion)) => {
+                expansion.keeps_empty_arrays = is_set
+            }
             (Self::KeepNulls(_) | Self::KeepEmptyArrays(_), None) => {}
             (Self::Times(mode), _) => converters.types.time_precision = mode,
             (Self::Decimals(mode), _) => converters.types.decimals = mode,
@@ -97,7 +122,7 @@ impl SettingChange {
     }
 }
 
-/// Whether the configuration accepts these settings after a change.
+/// Returns whether changed settings are still a valid configuration: `expand_payload` requires a JSON value converter.
 pub(super) fn is_valid(MessageConfig { converters, .. }: &MessageConfig) -> bool {
     converters.expand_payload.is_none() || converters.value.is_some_and(Converter::is_json)
 }

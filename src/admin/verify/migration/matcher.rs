@@ -1,4 +1,7 @@
-//! Finds the row and the route of each of Debezium's records, and compares their destinations.
+//! Finds the row and the route of each of Debezium's records, for `pgoutbox verify --migration`.
+//!
+//! This module compares the destinations, and [`RecordPair`] compares the content. *Theirs* is what Debezium sent, and
+//! *ours* is what pgoutbox would send. If a record's row was deleted, a made-up *stand-in row* is routed instead.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -23,7 +26,9 @@ const UNIQUE_ID: usize = 16;
 pub(super) struct Matcher<'a> {
     config: &'a Config<PostgresConfig>,
     tables: &'a OutboxTables<'a>,
+    /// Routes a row as the relay would.
     router: Router,
+    /// Builds a row's record with a chosen route, whether or not the row matches that route.
     routers: Routers<'a>,
 }
 
@@ -40,7 +45,7 @@ impl<'a> Matcher<'a> {
         Self { config, tables, router: Router::new(config), routers: Routers::new(config) }
     }
 
-    /// The cluster's topics that a sample of the rows maps to.
+    /// Returns the cluster's topics that a sample of the rows is routed to.
     pub(super) async fn topics_of_rows(
         &mut self,
         cluster: &Cluster<'_>,
@@ -65,93 +70,114 @@ impl<'a> Matcher<'a> {
         topic: &str,
         records: &[WholeRecord],
     ) -> Result<Vec<Outcome>, Failure> {
+        // Group the records by event ID. Each is paired with its best outcome so far, or `None` until a row is found.
         let mut by_id: BTreeMap<String, Vec<(Found<'_>, Option<Outcome>)>> = BTreeMap::new();
         for record in records {
             let Some(id) = event_id(record) else { continue };
             by_id.entry(id).or_default().push((Found { cluster, topic, record }, None));
         }
+
+        // Look up the IDs in each table, except those whose records already match a row exactly.
         let tables = self.tables;
         for table in &tables.all {
-            let is_settled =
-                |best: &Option<Outcome>| best.as_ref().is_some_and(|it| it.differences.is_empty());
-            let open = by_id.iter().filter(|(_, found)| !found.iter().all(|it| is_settled(&it.1)));
+            let is_exact_match = |best: &Option<Outcome>| {
+                best.as_ref().is_some_and(|outcome| outcome.differences.is_empty())
+            };
+            let unresolved = by_id
+                .iter()
+                .filter(|(_, entries)| !entries.iter().all(|(_, best)| is_exact_match(best)));
             let ids: Vec<String> =
-                open.map(|(id, _)| id).filter(|id| can_hold(table, id)).cloned().collect();
-            let take = |id: &str, row: &OutboxEvent| {
-                for (found, best) in by_id.get_mut(id).into_iter().flatten() {
-                    if id.len() >= UNIQUE_ID || self.is_row_of(*found, row) {
-                        let outcomes = best.take().into_iter().chain([self.with_row(*found, row)]);
-                        *best = outcomes.min_by_key(|it| it.differences.len());
+                unresolved.map(|(id, _)| id).filter(|id| can_hold(table, id)).cloned().collect();
+            let on_row = |id: &str, row: &OutboxEvent| {
+                for (sampled, best) in by_id.get_mut(id).into_iter().flatten() {
+                    if id.len() >= UNIQUE_ID || self.is_row_of(*sampled, row) {
+                        let outcome = self.with_row(*sampled, row);
+                        let difference_count = outcome.differences.len();
+                        if best
+                            .as_ref()
+                            .is_none_or(|best| difference_count < best.differences.len())
+                        {
+                            *best = Some(outcome);
+                        }
                     }
                 }
             };
-            tables.each_with_id(table, &ids, take).await?;
+            tables.each_with_id(table, &ids, on_row).await?;
         }
+
+        // Compare the remaining records with stand-in rows, and restore the order of `records`.
         let mut outcomes = BTreeMap::new();
-        for (id, found) in by_id {
-            let is_valid = tables.all.iter().any(|table| can_hold(table, &id));
-            for (found, best) in found {
-                let outcome = best.unwrap_or_else(|| self.without_row(found, &id));
-                let outcome = Outcome { id: is_valid.then(|| id.clone()), ..outcome };
-                outcomes.insert((found.record.partition, found.record.offset), outcome);
+        for (id, entries) in by_id {
+            let is_valid_id = tables.all.iter().any(|table| can_hold(table, &id));
+            for (sampled, best) in entries {
+                let outcome = best.unwrap_or_else(|| self.without_row(sampled, &id));
+                let outcome = Outcome { id: is_valid_id.then(|| id.clone()), ..outcome };
+                outcomes.insert((sampled.record.partition, sampled.record.offset), outcome);
             }
         }
+        // A record without an event ID gets the default outcome, which means that it was not compared.
         Ok(records
             .iter()
-            .map(|it| outcomes.remove(&(it.partition, it.offset)).unwrap_or_default())
+            .map(|record| outcomes.remove(&(record.partition, record.offset)).unwrap_or_default())
             .collect())
     }
 
-    /// Whether more than a short ID, such as a serial number, links the record to the row.
+    /// Returns whether the record plausibly came from `row`. A short ID, such as a serial number, can match by chance, so
+    /// the value must match too. In a configured topic, it is enough that the key matches or that there is only one table.
     fn is_row_of(&self, Found { cluster, topic, record }: Found<'_>, row: &OutboxEvent) -> bool {
         let value = record.value.as_deref();
-        let has_content = value.is_some_and(|it| {
-            advice::column(row, it).is_some() || advice::envelope(row, it).is_some()
+        let value_matches = value.is_some_and(|value| {
+            advice::column(row, value).is_some() || advice::envelope(row, value).is_some()
         });
-        let is_configured = || cluster.names(topic);
-        let has_key =
+        let is_configured_topic = || cluster.names(topic);
+        let key_matches =
             || record.key.as_deref().is_some_and(|key| advice::column(row, key).is_some());
-        has_content || (is_configured() && (self.tables.all.len() == 1 || has_key()))
+        value_matches || (is_configured_topic() && (self.tables.all.len() == 1 || key_matches()))
     }
 
-    fn with_row(&mut self, found: Found<'_>, row: &OutboxEvent) -> Outcome {
-        let unsent = |message: &str, setting: String| Outcome {
+    /// Routes `row`, and compares the result with Debezium's record.
+    fn with_row(&mut self, sampled: Found<'_>, row: &OutboxEvent) -> Outcome {
+        let not_sent_here = |message: &str, setting: String| Outcome {
             has_row: true,
             ..unmatched("topic", message, setting)
         };
         let ours = match self.router.route(row.clone(), &Transaction::default()) {
             Routed::Deliver(ours) => ours,
             Routed::Dropped(..) => {
-                return unsent("a route drops the event", "routes[].drop".to_owned());
+                return not_sent_here("a route drops the event", "routes[].drop".to_owned());
             }
             Routed::Unmatched(_) => {
-                return unsent("no route matches the event", "routes[].match".to_owned());
+                return not_sent_here("no route matches the event", "routes[].match".to_owned());
             }
-            // The full reason can quote the row.
-            Routed::Undeliverable(it) => {
-                let setting =
-                    it.route.map_or("routes[].match".to_owned(), |it| format!("routes[{}]", it.0));
-                return unsent(
-                    &format!("pgoutbox cannot deliver the event (`{}`)", it.word),
+            Routed::Undeliverable(undeliverable) => {
+                let setting = undeliverable
+                    .route
+                    .map_or("routes[].match".to_owned(), |route| format!("routes[{}]", route.0));
+                // Report only the short name of the reason, because the full text can quote the row.
+                return not_sent_here(
+                    &format!("pgoutbox cannot deliver the event (`{}`)", undeliverable.word),
                     setting,
                 );
             }
         };
-        let index = usize::from(ours.route.0);
-        if !found.cluster.sinks.contains(&usize::from(ours.sink.0)) {
-            return unsent(
+
+        let route_index = usize::from(ours.route.0);
+        if !sampled.cluster.sinks.contains(&usize::from(ours.sink.0)) {
+            return not_sent_here(
                 "pgoutbox sends the event to another broker",
-                format!("routes[{index}].sink"),
+                format!("routes[{route_index}].sink"),
             );
         }
-        let mut outcome = self.pair(found, index, &ours, true);
-        let theirs = found.topic;
+
+        let has_row = true;
+        let mut outcome = self.pair(sampled, route_index, &ours, has_row);
+        let theirs = sampled.topic;
         let expected = ours.destination.name();
         if theirs != expected {
             let difference = Difference {
                 part: "topic",
                 message: format!("Debezium sends to `{theirs}`, pgoutbox to `{expected}`"),
-                setting: format!("routes[{index}].topic"),
+                setting: format!("routes[{route_index}].topic"),
                 fix: Some(advice::topic(row, theirs)),
             };
             outcome.differences.insert(0, difference);
@@ -159,32 +185,45 @@ impl<'a> Matcher<'a> {
         Outcome { expected_topic: Some(expected.into_owned()), ..outcome }
     }
 
-    /// Compares with every route and kind of table that could have produced the record, and returns the closest match.
-    fn without_row(&mut self, found: Found<'_>, id: &str) -> Outcome {
-        let Found { cluster, topic, record } = found;
+    /// Compares a record that has no row with a stand-in row for every route and shape that could have produced it, and
+    /// returns the closest match.
+    fn without_row(&mut self, sampled: Found<'_>, id: &str) -> Outcome {
+        let Found { cluster, topic, record } = sampled;
         let tables: Vec<_> = self.tables.all.iter().filter(|table| can_hold(table, id)).collect();
         if tables.is_empty() {
             let message = "header `id` does not have the type of the ID column";
             return unmatched("header", message, "tables[].columns.id".to_owned());
         }
-        let is_routed = cluster.routes().any(|(_, template)| can_produce(template, topic));
+
+        // Try the routes that can produce the record's topic, or all routes if none can.
+        let has_route_to_topic = cluster.routes().any(|(_, template)| can_produce(template, topic));
         let mut outcomes = Vec::new();
-        for (index, _) in cluster.routes().filter(|(_, it)| !is_routed || can_produce(it, topic)) {
-            let Some(route) = self.config.routes.get(index) else { continue };
-            let taken = tables.iter().filter(|table| route.takes_table(&table.name.to_string()));
-            for shape in distinct_shapes(taken.copied()) {
+        for (route_index, _) in cluster
+            .routes()
+            .filter(|(_, template)| !has_route_to_topic || can_produce(template, topic))
+        {
+            let Some(route) = self.config.routes.get(route_index) else { continue };
+            let matching_tables =
+                tables.iter().filter(|table| route.takes_table(&table.name.to_string()));
+            for shape in distinct_shapes(matching_tables.copied()) {
                 let row = stand_in::row(shape, route, record.value.as_deref());
-                let ours = self.routers.route(index, &[], &row, &Transaction::default());
-                outcomes.extend(ours.map(|ours| self.pair(found, index, &ours, false)));
+                let no_changes = &[];
+                if let Some(ours) =
+                    self.routers.route(route_index, no_changes, &row, &Transaction::default())
+                {
+                    let has_row = false;
+                    outcomes.push(self.pair(sampled, route_index, &ours, has_row));
+                }
             }
         }
+
         let Some(mut outcome) = outcomes.into_iter().min_by_key(|it| it.differences.len()) else {
             let reason = format!("some records in `{topic}` cannot be compared without their rows");
             return Outcome { unverified: vec![reason], ..Outcome::default() };
         };
-        if let (false, Some(index)) = (is_routed, outcome.route) {
+        if !has_route_to_topic && let Some(route_index) = outcome.route {
             let message = format!("Debezium sends to `{topic}`, which no route can produce");
-            let setting = format!("routes[{index}].topic");
+            let setting = format!("routes[{route_index}].topic");
             outcome
                 .differences
                 .insert(0, Difference { part: "topic", message, setting, fix: None });
@@ -192,34 +231,49 @@ impl<'a> Matcher<'a> {
         Outcome { expected_topic: Some(topic.to_owned()), ..outcome }
     }
 
+    /// Compares the two records' keys, partitions, headers and values. `has_row` is false for a stand-in row.
     fn pair(
         &mut self,
-        found: Found<'_>,
-        index: usize,
+        sampled: Found<'_>,
+        route_index: usize,
         ours: &RoutedEvent,
         has_row: bool,
     ) -> Outcome {
-        let Some(route) = self.config.routes.get(index) else { return Outcome::default() };
-        let Found { cluster: Cluster { logs, .. }, topic, record: theirs } = found;
-        Pair { topic, logs, theirs, ours, has_row, index, route, routers: &mut self.routers }
-            .compare()
+        let Some(route) = self.config.routes.get(route_index) else { return Outcome::default() };
+        let Found { cluster: Cluster { logs, .. }, topic, record: theirs } = sampled;
+        Pair {
+            topic,
+            logs,
+            theirs,
+            ours,
+            has_row,
+            index: route_index,
+            route,
+            routers: &mut self.routers,
+        }
+        .compare()
     }
 }
 
-/// The ID in EventRouter's header. Resent events and dead letters are pgoutbox's own, and have none here.
+/// Returns the event ID in the `id` header that Debezium's EventRouter sets. Returns `None` for resent events and dead
+/// letters, whose extra headers show that pgoutbox wrote them.
 fn event_id(record: &WholeRecord) -> Option<String> {
-    let is_ours = [RESENT, TARGET].iter().any(|mark| record.header(mark).is_some());
-    let id = record.header("id").flatten().filter(|_| !is_ours)?;
+    let is_ours = [RESENT, TARGET].iter().any(|name| record.header(name).is_some());
+    if is_ours {
+        return None;
+    }
+    let id = record.header("id").flatten()?;
     String::from_utf8(decoded(id).into_owned()).ok()
 }
 
-/// The outcome for a record that has no counterpart.
+/// Returns the outcome for a record that pgoutbox would not produce at all. `part` names the part of the record that
+/// differs, and `setting` is the path of the responsible setting.
 fn unmatched(part: &'static str, message: &str, setting: String) -> Outcome {
     let difference = Difference { part, message: message.to_owned(), setting, fix: None };
     Outcome { is_compared: true, differences: vec![difference], ..Outcome::default() }
 }
 
-/// One shape for each list of columns.
+/// Returns the tables' shapes, leaving out those that repeat an earlier one's column names and types.
 fn distinct_shapes<'t>(tables: impl Iterator<Item = &'t Arc<Table>>) -> Vec<&'t Arc<Shape>> {
     let mut seen = HashSet::new();
     let columns =

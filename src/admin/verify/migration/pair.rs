@@ -1,4 +1,9 @@
-//! Compares the key, partition, headers and value of Debezium's record with the router's, and explains each difference.
+//! Compares the key, partition, headers and value of two records of one event, for `pgoutbox verify --migration`. Each
+//! difference names the responsible setting and, where possible, the value that fixes it.
+//!
+//! *Theirs* is the record that Debezium wrote, and *ours* is the one that pgoutbox would send. If the row was deleted,
+//! ours comes from a made-up *stand-in row*, so only encodings and header names can be compared. An *envelope* is a JSON
+//! value that holds the payload in a `payload` member, beside other columns.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +19,13 @@ use crate::routing::RoutedEvent;
 use crate::schema::RecordPart;
 use crate::sink::kafka::log::{TopicLogs, WholeRecord};
 
+/// The length of the version and the trace ID at the start of a W3C `traceparent` header. The span ID follows them.
+const TRACE_PREFIX_BYTES: usize = 35;
+
 /// Two records of one event.
 pub(super) struct Pair<'p, 'c> {
     pub(super) topic: &'p str,
+    /// The cluster's topic metadata, which maps a key to its partition.
     pub(super) logs: &'p TopicLogs,
     pub(super) theirs: &'p WholeRecord,
     pub(super) ours: &'p RoutedEvent,
@@ -24,9 +33,11 @@ pub(super) struct Pair<'p, 'c> {
     pub(super) has_row: bool,
     pub(super) index: usize,
     pub(super) route: &'p RouteConfig,
+    /// Builds our record again with changed settings.
     pub(super) routers: &'p mut Routers<'c>,
 }
 
+/// A part of a Kafka record. A header is identified by its name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part<'a> {
     Key,
@@ -34,7 +45,7 @@ enum Part<'a> {
     Value,
 }
 
-/// A setting, and the value that removes a difference.
+/// The path of the setting that causes a difference, and the YAML value that removes it, if one is known.
 type Cause = (String, Option<String>);
 
 impl<'p> Pair<'p, '_> {
@@ -42,16 +53,25 @@ impl<'p> Pair<'p, '_> {
         let has_row = self.has_row;
         let route = Some(self.index);
         let mut outcome = Outcome { is_compared: true, has_row, route, ..Outcome::default() };
+
         let their_names = self.theirs.headers.iter().map(|(name, _)| name.as_str());
         let names: BTreeSet<&'p str> =
-            their_names.chain(self.ours.headers.iter().map(|it| it.0)).collect();
+            their_names.chain(self.ours.headers.iter().map(|(name, _)| name)).collect();
         let headers = names.into_iter().filter(|name| !name.starts_with(CONTEXT)).map(Part::Header);
-        let other = Transaction { xid: 1, commit_lsn: Lsn::new(1), commit_time_micros: 1_000_000 };
-        let again = self.routers.route(self.index, &[], &self.ours.event, &other);
+
+        // Route the row again as part of an arbitrary other transaction, to see which parts depend on the transaction.
+        let other_transaction =
+            Transaction { xid: 1, commit_lsn: Lsn::new(1), commit_time_micros: 1_000_000 };
+        let no_changes = &[];
+        let rerouted =
+            self.routers.route(self.index, no_changes, &self.ours.event, &other_transaction);
         for part in [Part::Key].into_iter().chain(headers).chain([Part::Value]) {
             if let Some(difference) = self.presence(part) {
                 outcome.differences.push(difference);
-            } else if again.as_ref().is_some_and(|again| part.of(again) != part.of(self.ours)) {
+            } else if rerouted
+                .as_ref()
+                .is_some_and(|rerouted| part.of(rerouted) != part.of(self.ours))
+            {
                 let name = part.name();
                 outcome.unverified.push(format!(
                     "{name} depends on the transaction, which the table does not record"
@@ -60,8 +80,9 @@ impl<'p> Pair<'p, '_> {
                 outcome.differences.extend(self.content(part));
             }
         }
-        let key = outcome.differences.iter().find(|it| it.part == "key");
-        outcome.differences.extend(self.partition(key));
+
+        let key_difference = outcome.differences.iter().find(|it| it.part == "key");
+        outcome.differences.extend(self.partition(key_difference));
         if !has_row && self.route.message.value.is_none() && self.looks_like_envelope() {
             let setting = self.setting("value");
             outcome.unverified.push(format!(
@@ -71,20 +92,22 @@ impl<'p> Pair<'p, '_> {
         outcome
     }
 
-    /// A header that one record has more often than the other.
+    /// Returns a difference if `part` is a header that one record has more often than the other.
     fn presence(&self, part: Part<'_>) -> Option<Difference> {
         let Part::Header(name) = part else { return None };
         let theirs = self.theirs.headers.iter().filter(|(other, _)| other == name).count();
         let ours = self.ours.headers.iter().filter(|(other, _)| *other == name).count();
         let route = self.route;
         let may_be_sent =
-            route.headers_from.is_some() || route.headers.iter().any(|it| it.0 == name);
+            route.headers_from.is_some() || route.headers.iter().any(|(header, _)| *header == name);
         let (message, fix) = match (theirs, ours) {
             _ if theirs == ours => return None,
             (0, _) => {
+                // pgoutbox adds these headers by default, and setting one to `null` removes it.
                 let fix = ["id", "eventType"].contains(&name).then(|| "null".to_owned());
                 (format!("only pgoutbox sends header `{name}`"), fix)
             }
+            // The deleted row may have produced this header, although the stand-in row does not.
             (_, 0) if !self.has_row && may_be_sent => return None,
             (_, 0) if name == "id" => {
                 ("only Debezium sends header `id`".to_owned(), Some("'${id}'".to_owned()))
@@ -95,7 +118,7 @@ impl<'p> Pair<'p, '_> {
         Some(Difference { part: "header", message, setting: self.setting(&part.setting()), fix })
     }
 
-    /// One difference for each setting that has to change.
+    /// Compares the content of `part`, and returns one difference for each setting that has to change.
     fn content(&mut self, part: Part<'_>) -> Vec<Difference> {
         if self.matches(part, self.ours) {
             return Vec::new();
@@ -103,6 +126,7 @@ impl<'p> Pair<'p, '_> {
         if let Some(difference) = self.schema_id(part) {
             return vec![difference];
         }
+
         let theirs = WireFormat::of(self.their(part));
         let ours = WireFormat::of(part.of(self.ours));
         let name = part.name();
@@ -121,14 +145,16 @@ impl<'p> Pair<'p, '_> {
         causes.into_iter().map(difference).collect()
     }
 
-    /// The difference, if the part depends on an Avro schema and the two records name different ones.
+    /// Returns a difference if `part` depends on an Avro schema, and the two records have different schema IDs.
     fn schema_id(&self, part: Part<'_>) -> Option<Difference> {
         self.route.avro.iter().find_map(|avro| {
-            let [header, _] = avro.part.header_names(avro.id_type);
+            let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
             let data = if avro.part == RecordPart::Key { Part::Key } else { Part::Value };
-            let header = Part::Header(&header);
-            let theirs = avro.framing.split(self.their(data)?, self.their(header))?.0?;
-            let ours = avro.framing.split(data.of(self.ours)?, header.of(self.ours))?.0?;
+            let header = Part::Header(&schema_id_header);
+            let (their_id, _) = avro.framing.split(self.their(data)?, self.their(header))?;
+            let theirs = their_id?;
+            let (our_id, _) = avro.framing.split(data.of(self.ours)?, header.of(self.ours))?;
+            let ours = our_id?;
             let name = avro.part.name();
             ((part == data || part == header) && theirs != ours).then(|| Difference {
                 part: part.word(),
@@ -139,20 +165,24 @@ impl<'p> Pair<'p, '_> {
         })
     }
 
+    /// Returns whether `part` of `event` matches Debezium's: byte for byte with a real row, and otherwise in its encoding.
     fn matches(&self, part: Part<'_>, event: &RoutedEvent) -> bool {
         let theirs = self.their(part);
         let ours = part.of(event);
         match (part, theirs, ours) {
             // Debezium starts a span of its own within the trace.
             (Part::Header("traceparent"), Some(theirs), Some(ours)) if self.has_row => {
-                theirs.get(..35).unwrap_or(theirs) == ours.get(..35).unwrap_or(ours)
+                theirs.get(..TRACE_PREFIX_BYTES).unwrap_or(theirs)
+                    == ours.get(..TRACE_PREFIX_BYTES).unwrap_or(ours)
             }
             _ if self.has_row => theirs == ours,
+            // A stand-in row without a key is a mismatch only if the route never sends a key.
             (Part::Key, Some(_), None) => {
                 !matches!(&self.route.target, TargetConfig::Topic { key: None, .. })
             }
             (Part::Value, Some(theirs), Some(ours)) => {
-                stand_in::is_alike_value(theirs, ours, self.route.message.value.is_some())
+                let is_envelope = self.route.message.value.is_some();
+                stand_in::is_alike_value(theirs, ours, is_envelope)
             }
             (_, Some(theirs), Some(ours)) => stand_in::is_alike(theirs, ours),
             // The deleted row may have had a NULL.
@@ -160,7 +190,7 @@ impl<'p> Pair<'p, '_> {
         }
     }
 
-    /// The smallest change of settings after which the part matches.
+    /// Tries the candidate changes to the route's encoding settings, and returns the smallest that makes `part` match.
     fn tried_fix(&mut self, part: Part<'_>) -> Option<Vec<Cause>> {
         let fixes = match part {
             Part::Key => key_fixes(),
@@ -170,64 +200,74 @@ impl<'p> Pair<'p, '_> {
         let fix = fixes.into_iter().find(|fix| {
             let event =
                 self.routers.route(self.index, fix, &self.ours.event, &Transaction::default());
-            // Without a row, null matches everything.
-            event.is_some_and(|it| {
-                self.matches(part, &it) && (self.has_row || part.of(&it).is_some())
+            // With a stand-in row, a null part matches everything, so a change that makes it null proves nothing.
+            event.is_some_and(|event| {
+                self.matches(part, &event) && (self.has_row || part.of(&event).is_some())
             })
         })?;
+
         let texts = fix.into_iter().map(SettingChange::text);
         Some(
             texts.map(|(setting, value)| (self.setting(setting), Some(value.to_owned()))).collect(),
         )
     }
 
-    /// The cause of a difference that no converter removes.
+    /// Infers which setting causes a difference that no change of encoding removes.
     fn cause(&self, part: Part<'_>) -> Cause {
         let row = &self.ours.event;
-        let value = self.their(part).filter(|_| self.has_row);
+        // Only a real row can show which column Debezium has sent.
+        let value = if self.has_row { self.their(part) } else { None };
         match part {
             Part::Value if WireFormat::of(self.their(part)) == WireFormat::Registry => {
                 (self.setting("schema"), None)
             }
             Part::Value => match value.and_then(|value| advice::column(row, value)) {
+                // Debezium sent a column, and the route selects its own payload.
                 Some(_) if self.route.message.payload.is_some() => {
                     (self.setting("payload"), self.template(part))
                 }
+                // Debezium sent a column other than the table's payload column.
                 Some(column) if Some(column) != advice::payload_column(row) => {
                     let setting =
                         format!("tables[{}.{}].columns.payload", row.shape.schema, row.shape.table);
                     (setting, Some(advice::quoted(column)))
                 }
+                // Both send the payload column alone, so only its encoding can differ.
                 Some(_) if self.route.message.value.is_none() => {
                     (self.setting("converters.value"), None)
                 }
+                // One of the two values is an envelope, or Debezium's comes from no column.
                 _ => (self.setting("value"), value.and_then(|value| advice::envelope(row, value))),
             },
             _ => (self.setting(&part.setting()), self.template(part)),
         }
     }
 
-    fn partition(&self, key: Option<&Difference>) -> Option<Difference> {
+    /// Returns a difference if pgoutbox would choose another partition. If `key_difference` explains that, the result has
+    /// the same setting and fix.
+    fn partition(&self, key_difference: Option<&Difference>) -> Option<Difference> {
         let WholeRecord { partition, key: their_key, .. } = self.theirs;
-        let of_key = |key: &[u8]| self.logs.partition_of(self.topic, key);
-        let hashed = their_key.as_deref().map(of_key);
+        let partition_of_key = |key: &[u8]| self.logs.partition_of(self.topic, key);
+        let their_key_partition = their_key.as_deref().map(partition_of_key);
+        // `self.ours.partition` is set only if the route takes the partition from a column.
         let ours = match (self.has_row, self.ours.partition) {
             (true, Some(partition)) => partition,
             // Records without a key have no fixed partition.
-            (true, None) => {
-                hashed.map(|_| of_key(self.ours.key.as_ref().unwrap_or(&self.ours.id)))?
-            }
+            (true, None) if their_key.is_none() => return None,
+            (true, None) => partition_of_key(self.ours.key.as_ref().unwrap_or(&self.ours.id)),
+            // The partition column of a stand-in row is made up.
             (false, Some(_)) => return None,
-            (false, None) => hashed?,
+            (false, None) => their_key_partition?,
         };
         if ours == *partition {
             return None;
         }
-        let (message, setting, fix) = match (self.ours.partition, key) {
-            (None, Some(key)) if hashed == Some(*partition) => (
+
+        let (message, setting, fix) = match (self.ours.partition, key_difference) {
+            (None, Some(key_difference)) if their_key_partition == Some(*partition) => (
                 "the different key selects another partition",
-                key.setting.clone(),
-                key.fix.clone(),
+                key_difference.setting.clone(),
+                key_difference.fix.clone(),
             ),
             (configured, _) => {
                 let column = advice::column(&self.ours.event, partition.to_string().as_bytes());
@@ -238,11 +278,8 @@ impl<'p> Pair<'p, '_> {
                              or a custom partitioner, or partitions were added later"
                     }
                 };
-                (
-                    message,
-                    self.setting("partition"),
-                    column.filter(|_| self.has_row).map(advice::quoted),
-                )
+                let fix = if self.has_row { column.map(advice::quoted) } else { None };
+                (message, self.setting("partition"), fix)
             }
         };
         Some(Difference { part: "partition", message: message.to_owned(), setting, fix })
@@ -252,16 +289,20 @@ impl<'p> Pair<'p, '_> {
         self.their(Part::Value).and_then(members).is_some_and(|it| it.contains_key("payload"))
     }
 
+    /// Returns the YAML value that would reproduce Debezium's `part`: a column's template, or `null` for no key.
     fn template(&self, part: Part<'_>) -> Option<String> {
         match self.their(part) {
-            // An empty key of ours comes from one row's value, and says nothing about the other rows.
+            // Suggest `key: null` unless our key is empty. An empty key comes from this row's value, so Debezium may
+            // still send keys for other rows.
             None if part == Part::Key && self.ours.key.as_deref() != Some(b"") => {
                 Some("null".to_owned())
             }
-            theirs => advice::template(&self.ours.event, theirs.filter(|_| self.has_row)?),
+            Some(theirs) if self.has_row => advice::template(&self.ours.event, theirs),
+            _ => None,
         }
     }
 
+    /// Returns `part` of Debezium's record, or `None` if it is null or missing.
     fn their(&self, part: Part<'_>) -> Option<&'p [u8]> {
         match part {
             Part::Key => self.theirs.key.as_deref(),
@@ -276,11 +317,14 @@ impl<'p> Pair<'p, '_> {
 }
 
 impl Part<'_> {
+    /// Returns this part of our record, or `None` if it is null or missing. The last of a repeated header counts.
     fn of(self, event: &RoutedEvent) -> Option<&[u8]> {
         match self {
             Self::Key => event.key.as_deref(),
             Self::Header(name) => {
-                event.headers.iter().filter(|it| it.0 == name).last()?.1.map(|it| &**it)
+                let (_, value) =
+                    event.headers.iter().filter(|(header, _)| *header == name).last()?;
+                value.map(|bytes| &**bytes)
             }
             Self::Value => event.value.as_deref(),
         }
@@ -294,6 +338,7 @@ impl Part<'_> {
         }
     }
 
+    /// Returns the phrase that refers to this part in a message.
     fn name(self) -> String {
         match self {
             Self::Header(name) => format!("header `{name}`"),
@@ -301,6 +346,7 @@ impl Part<'_> {
         }
     }
 
+    /// Returns the name of the route's setting that defines this part.
     fn setting(self) -> String {
         match self {
             Self::Header(name) => format!("headers.{name}"),

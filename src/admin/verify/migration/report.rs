@@ -1,4 +1,5 @@
-//! The result of the comparison. It holds names and event IDs, never keys, values or header values.
+//! Collects the report of `pgoutbox verify --migration`, which compares Debezium's records with those that pgoutbox
+//! would send. The report holds names and event IDs, never keys, values or header values.
 
 use std::collections::BTreeSet;
 
@@ -10,35 +11,40 @@ use crate::sink::kafka::log::WholeRecord;
 /// The prefix of the headers that describe the connector's task.
 pub(super) const CONTEXT: &str = "__debezium.context.";
 
-/// Limits for groups and notes, whose texts contain names from the records.
+/// The maximum number of distinct differences in the report. Their texts contain names from the records, so there can
+/// be any number of them.
 const MAX_GROUPS: usize = 100;
+/// The maximum number of skipped checks in the report, whose texts also contain such names.
 const MAX_NOTES: usize = 20;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct MigrationReport {
     /// The topics with compared records.
     pub topics: BTreeSet<String>,
-    /// Records that were compared byte for byte.
+    /// The number of records whose row was found, and which were compared byte for byte.
     pub with_row: u64,
-    /// Records of which only encodings and header names were compared.
+    /// The number of records whose row was not found, so that only encodings and header names were compared.
     pub without_row: u64,
-    /// Records that have no event ID, or that pgoutbox has marked as its own.
+    /// The number of records that were not compared, such as those without an event ID or resent by pgoutbox.
     pub ignored: u64,
-    /// Records with at least one difference.
+    /// The number of records with at least one difference.
     pub different: u64,
     pub differences: Vec<DifferenceGroup>,
     /// Checks that were skipped, with their reasons.
     pub unverified: BTreeSet<String>,
-    /// Other topics whose records have event IDs, but no rows.
+    /// Topics outside the configuration that may be Debezium's: their records have event IDs, but match no rows.
     pub possible_topics: Vec<String>,
+    /// Remarks for the user that do not affect the result.
     pub notes: BTreeSet<String>,
-    /// The routes and topics that the configuration selects for the compared records.
+    /// The indexes of the routes that the configuration selects for the compared records.
     #[serde(skip)]
     pub(super) routes: BTreeSet<usize>,
+    /// The topics to which the configuration would send the compared records.
     #[serde(skip)]
     pub(super) expected_topics: BTreeSet<String>,
 }
 
+/// One way in which Debezium's record differs from the one that pgoutbox would send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Difference {
     /// `topic`, `partition`, `key`, `header` or `value`.
@@ -50,6 +56,7 @@ pub struct Difference {
     pub fix: Option<String>,
 }
 
+/// The records that have the same difference.
 #[derive(Clone, Debug, Serialize)]
 pub struct DifferenceGroup {
     #[serde(flatten)]
@@ -66,21 +73,24 @@ pub struct RecordExample {
     pub offset: i64,
 }
 
-/// The result for one record. By default it was not compared.
+/// The result for one record. The default value means that the record was not compared.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// The event ID, if a table could hold it.
+    /// The event ID, if it is a valid value for some table's ID column.
     pub(super) id: Option<String>,
     pub(super) is_compared: bool,
+    /// Whether the record's outbox row was found.
     pub(super) has_row: bool,
+    /// The index of the route that the record was compared with.
     pub(super) route: Option<usize>,
     pub(super) expected_topic: Option<String>,
     pub(super) differences: Vec<Difference>,
+    /// The reasons why some checks were skipped.
     pub(super) unverified: Vec<String>,
 }
 
 impl MigrationReport {
-    /// Whether records were compared and none differs.
+    /// Returns whether records were compared and none differs.
     pub fn is_good(&self) -> bool {
         self.different == 0 && self.with_row + self.without_row > 0
     }
@@ -91,8 +101,15 @@ impl MigrationReport {
             self.ignored += 1;
             return;
         }
-        *if outcome.has_row { &mut self.with_row } else { &mut self.without_row } += 1;
-        self.different += u64::from(!outcome.differences.is_empty());
+
+        if outcome.has_row {
+            self.with_row += 1;
+        } else {
+            self.without_row += 1;
+        }
+        if !outcome.differences.is_empty() {
+            self.different += 1;
+        }
         self.topics.insert(topic.to_owned());
         self.routes.extend(outcome.route);
         self.expected_topics.extend(outcome.expected_topic);
@@ -101,6 +118,7 @@ impl MigrationReport {
                 "pgoutbox does not send the `{CONTEXT}*` headers, which describe the connector's task"
             ));
         }
+
         let WholeRecord { partition, offset, .. } = *record;
         let example = RecordExample { id: outcome.id, topic: topic.to_owned(), partition, offset };
         for difference in outcome.differences {
@@ -122,6 +140,7 @@ impl MigrationReport {
         }
     }
 
+    /// Counts a difference in its group, and keeps the first few records as examples.
     fn group(&mut self, difference: Difference, example: &RecordExample) {
         if let Some(group) = self.differences.iter_mut().find(|it| it.difference == difference) {
             group.count += 1;

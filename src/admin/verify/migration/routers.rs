@@ -1,4 +1,6 @@
-//! Routes a row by one route, as configured or with changed settings.
+//! Builds a row's record with one chosen route, as configured or with changed settings.
+//!
+//! `pgoutbox verify --migration` uses this to find the settings that reproduce Debezium's records.
 
 use std::collections::HashMap;
 
@@ -7,13 +9,16 @@ use crate::config::{Config, PostgresConfig, TargetConfig, TemplatePart};
 use crate::outbox::{OutboxEvent, Transaction};
 use crate::routing::{Routed, RoutedEvent, Router};
 
+/// The cache is cleared when it has more entries than this.
 const MAX_ROUTERS: usize = 256;
 
 /// A route's index, and each changed setting with its value.
 type RouteVariant = (usize, Vec<(&'static str, &'static str)>);
 
+/// A cache of routers, each with a single route that matches every row.
 pub(super) struct Routers<'a> {
     config: &'a Config<PostgresConfig>,
+    /// An entry is `None` if the route does not exist or its changed settings are invalid.
     known: HashMap<RouteVariant, Option<Router>>,
 }
 
@@ -22,10 +27,11 @@ impl<'a> Routers<'a> {
         Self { config, known: HashMap::new() }
     }
 
-    /// The record of `row` if the route with this index took it. Its topic is meaningless.
+    /// Returns the record that the route builds for `row` after `changes`. The record's topic is meaningless. Returns
+    /// `None` if the changes are invalid or the route cannot deliver the row.
     pub(super) fn route(
         &mut self,
-        index: usize,
+        route_index: usize,
         changes: &[SettingChange],
         row: &OutboxEvent,
         transaction: &Transaction,
@@ -33,8 +39,11 @@ impl<'a> Routers<'a> {
         if self.known.len() > MAX_ROUTERS {
             self.known.clear();
         }
-        let known = self.known.entry((index, changes.iter().map(|it| it.text()).collect()));
-        let router = known.or_insert_with(|| router(self.config, index, changes)).as_mut()?;
+        let variant: RouteVariant =
+            (route_index, changes.iter().map(|change| change.text()).collect());
+        let cached =
+            self.known.entry(variant).or_insert_with(|| router(self.config, route_index, changes));
+        let router = cached.as_mut()?;
         match router.route(row.clone(), transaction) {
             Routed::Deliver(event) => Some(event),
             _ => None,
@@ -42,17 +51,20 @@ impl<'a> Routers<'a> {
     }
 }
 
+/// Builds a router with only this route. Returns `None` if the route does not exist or the changes are invalid.
 fn router(
     config: &Config<PostgresConfig>,
-    index: usize,
+    route_index: usize,
     changes: &[SettingChange],
 ) -> Option<Router> {
-    let mut route = config.routes.get(index)?.clone();
+    let mut route = config.routes.get(route_index)?.clone();
+    // Remove the conditions and use a constant topic, so that neither can reject a row.
     route.matches.clear();
     if let TargetConfig::Topic { topic, .. } = &mut route.target {
         topic.parts = vec![TemplatePart::Literal("any".to_owned())];
         topic.rename = None;
     }
+
     for change in changes {
         change.apply(&mut route.message);
     }

@@ -1,4 +1,8 @@
-//! A row in place of a deleted one. Routing it shows the configuration's encodings and header names.
+//! Makes up a *stand-in row* for a record whose outbox row was deleted, for `pgoutbox verify --migration`.
+//!
+//! Routing that row shows the configuration's encodings and header names, although not the real content. *Theirs* is
+//! what Debezium sent, and *ours* is what the stand-in row produces. An *envelope* is a JSON value that holds the payload
+//! in a `payload` member, beside other columns.
 
 use std::sync::Arc;
 
@@ -6,59 +10,77 @@ use crate::admin::verify::encoding::{WireFormat, decoded, is_json, members, resp
 use crate::config::{RouteConfig, TemplatePart, TemplateText};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Tuple, Value, types};
 
-/// The date of every time column, by which a time that is sent as text is recognized.
+/// The date in every date or timestamp column of a stand-in row. Output that starts with it is a time sent as text.
 const DAY: &str = "2001-02-03";
 
 /// `pg_type.oid` of `date` and `time`.
 const DATE: u32 = 1082;
 const TIME: u32 = 1083;
 
-/// A row with the payload in `value`, and an arbitrary value of the right type in every other column.
+/// Builds a stand-in row. Its payload is recovered from `value`, the value of Debezium's record, and every other column
+/// has an arbitrary value of the right type.
 pub(super) fn row(shape: &Arc<Shape>, route: &RouteConfig, value: Option<&[u8]>) -> OutboxEvent {
-    let text = |(index, column): (usize, &Column)| {
-        let is_named_by = |template: &TemplateText| matches!(&*template.parts, [TemplatePart::Placeholder(name, _)] if *name == column.name);
+    let column_text = |(index, column): (usize, &Column)| {
+        let is_named_by = |template: &TemplateText| match &*template.parts {
+            [TemplatePart::Placeholder(name, _)] => *name == column.name,
+            _ => false,
+        };
         let is_payload = *shape.role(Role::Payload) == RoleSource::Column(index)
             || route.message.payload.as_ref().is_some_and(is_named_by);
-        let recovered =
-            value.filter(|_| is_payload).and_then(|it| payload(it, column.type_oid, route));
-        let has_headers = route.headers_from.as_ref().is_some_and(is_named_by);
-        recovered.unwrap_or_else(|| {
-            arbitrary(if has_headers { types::JSON } else { column.type_oid }).into_bytes()
-        })
+        if is_payload
+            && let Some(value) = value
+            && let Some(recovered) = payload(value, column.type_oid, route)
+        {
+            return recovered;
+        }
+
+        // The column of `headers_from` must hold a JSON object, whatever its type.
+        let holds_headers = route.headers_from.as_ref().is_some_and(is_named_by);
+        let type_oid = if holds_headers { types::JSON } else { column.type_oid };
+        arbitrary(type_oid).into_bytes()
     };
-    let texts: Vec<Vec<u8>> = shape.columns.iter().enumerate().map(text).collect();
+    let texts: Vec<Vec<u8>> = shape.columns.iter().enumerate().map(column_text).collect();
     let tuple = Tuple::from_values(texts.iter().map(|text| Value::Text(text)));
     OutboxEvent { shape: Arc::clone(shape), tuple }
 }
 
-/// Whether Debezium's key or header has the same encoding as that of a stand-in row.
+/// Returns whether Debezium's key or header has the same encoding as that of a stand-in row.
 pub(super) fn is_alike(theirs: &[u8], ours: &[u8]) -> bool {
+    // Distinguish only the formats that a converter adds. Any other may come from the column's content.
     let kind = |bytes| match WireFormat::of(Some(bytes)) {
         quoted @ (WireFormat::JsonString | WireFormat::WithSchema { .. }) => quoted,
         // Random bytes can start like a schema ID, but a registry's IDs are small.
         WireFormat::Registry if bytes.starts_with(&[0, 0]) => WireFormat::Registry,
         _ => WireFormat::Plain,
     };
+
+    // The encodings also differ if we send a time as text, and Debezium sends it as a number.
     let is_number = || str::from_utf8(&decoded(theirs)).is_ok_and(|it| it.parse::<i64>().is_ok());
-    let is_other_time = decoded(ours).starts_with(DAY.as_bytes()) && is_number();
+    let time_format_differs = decoded(ours).starts_with(DAY.as_bytes()) && is_number();
     // `JsonConverter` writes NULL in the same way for every column type.
     let is_null = *decoded(theirs) == *b"null";
     match (kind(theirs), kind(ours)) {
         _ if theirs == b"null" => true,
         (WireFormat::WithSchema { .. }, WireFormat::WithSchema { .. }) if is_null => true,
-        (theirs, ours) => theirs == ours && !is_other_time,
+        (theirs, ours) => theirs == ours && !time_format_differs,
     }
 }
 
-/// The same for values. Envelopes must also have the same members, and the same encoding of the payload.
+/// Returns whether Debezium's value has the same encoding as that of a stand-in row. If the route builds an envelope,
+/// the member names and the encoding of the payload must match too.
 pub(super) fn is_alike_value(theirs: &[u8], ours: &[u8], is_envelope: bool) -> bool {
     let outline = |bytes| {
-        let members = members(bytes).filter(|_| is_envelope)?;
+        if !is_envelope {
+            return None;
+        }
+        let members = members(bytes)?;
         let payload = members.get("payload").map(|it| WireFormat::of(Some(it.get().as_bytes())));
         Some((members.into_keys().collect::<Vec<_>>(), payload))
     };
     match (WireFormat::of(Some(theirs)), WireFormat::of(Some(ours))) {
+        // A null reveals nothing about the encoding.
         (WireFormat::JsonNull, _) => true,
+        // Envelopes may differ in their whitespace.
         (WireFormat::Json { .. }, WireFormat::Json { .. }) if is_envelope => {
             is_same_outline(outline(theirs), outline(ours))
         }
@@ -66,36 +88,42 @@ pub(super) fn is_alike_value(theirs: &[u8], ours: &[u8], is_envelope: bool) -> b
     }
 }
 
-/// An envelope's member names, and the encoding of its payload.
+/// An envelope's member names, and the encoding of its payload if it has one. `None` if the value is not an envelope.
 type Outline = Option<(Vec<String>, Option<WireFormat>)>;
 
 fn is_same_outline(theirs: Outline, ours: Outline) -> bool {
     match (theirs, ours) {
+        // If Debezium's payload is null, only the member names can be compared.
         (Some((theirs, Some(WireFormat::JsonNull))), Some((ours, _))) => theirs == ours,
         (theirs, ours) => theirs == ours,
     }
 }
 
-/// The text that the payload column most likely had.
+/// Returns the text that the payload column most likely had, or `None` if the record's `value` does not reveal it.
 fn payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<Vec<u8>> {
-    let envelope = route.message.value.as_ref().and_then(|_| members(value));
-    let value = envelope.and_then(|it| Some(it.get("payload")?.get().as_bytes())).unwrap_or(value);
+    let envelope = if route.message.value.is_some() { members(value) } else { None };
+    let value = envelope
+        .and_then(|envelope| Some(envelope.get("payload")?.get().as_bytes()))
+        .unwrap_or(value);
     let content = decoded(value);
-    // A JSON column may itself hold a string.
+    // If the unquoted content is not JSON, the column itself held a JSON string, so keep the quotes.
     let json = || [&*content, value].into_iter().find(|it| is_json(it));
     match type_oid {
+        // PostgreSQL prints `jsonb` with a space after each colon and comma.
         types::JSONB => json().map(|json| respaced(json, b" ")),
         types::JSON => json().map(<[u8]>::to_vec),
-        // Under `JsonConverter` the content is base64, and any bytes give the same encoding.
-        types::BYTEA => (content.len() == value.len()).then(|| {
-            let digits = value.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-            let digits = digits.filter_map(|digit| char::from_digit(digit.into(), 16));
-            r"\x".chars().chain(digits).collect::<String>().into_bytes()
-        }),
+        // Quotes or a schema were stripped, so `JsonConverter` wrote base64. Arbitrary bytes give that encoding too.
+        types::BYTEA if content.len() != value.len() => None,
+        types::BYTEA => {
+            let nibbles = value.iter().flat_map(|byte| [byte >> 4, byte & 0x0F]);
+            let hex_digits = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16));
+            Some(r"\x".chars().chain(hex_digits).collect::<String>().into_bytes())
+        }
         _ => str::from_utf8(&content).ok().map(Vec::from),
     }
 }
 
+/// Returns some valid value of the type, in PostgreSQL's text format.
 fn arbitrary(type_oid: u32) -> String {
     match type_oid {
         types::BOOL => "t".to_owned(),
