@@ -1,6 +1,7 @@
-//! Where Kafka's tokens come from (SASL OAUTHBEARER).
+//! Parses the settings that say how a Kafka sink obtains its tokens for SASL OAUTHBEARER.
 //!
-//! The properties are librdkafka's own, but the relay fetches the tokens: librdkafka would need libcurl.
+//! The settings use librdkafka's property names. The relay fetches the tokens itself, because librdkafka would need
+//! libcurl, so these properties are removed before the others are passed to librdkafka.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,10 +12,10 @@ use super::{AwsIam, ConfigError, Secret, SecretCommand, TlsFiles, http_address};
 
 const PREFIX: &str = "sasl.oauthbearer.";
 
-/// The authorities to trust for the token endpoint, and nothing else.
+/// The property that names the CA certificates for the token endpoint. It does not apply to the brokers.
 const CA_FILE: &str = "https.ca.location";
 
-/// Those that there are, after [`PREFIX`].
+/// The token properties that the relay supports, without their [`PREFIX`].
 const KNOWN: [&str; 6] =
     ["method", "token.endpoint.url", "client.id", "client.secret", "scope", "extensions"];
 
@@ -22,19 +23,21 @@ const KNOWN: [&str; 6] =
 #[derive(Clone, Debug)]
 pub struct KafkaTokens {
     pub source: TokenSource,
-    /// What brokers are told beside the token, by name.
+    /// The SASL extensions, as names and values, that are sent to the brokers with each token.
     pub extensions: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug)]
 pub enum TokenSource {
+    /// A program prints the token.
     Command(SecretCommand),
-    /// Client credentials (RFC 6749, section 4.4).
+    /// The relay requests the token with the OAuth client credentials grant (RFC 6749, section 4.4).
     Oidc(OidcClient),
-    /// Signed here, with the credentials that AWS's own programs would find.
+    /// The relay signs a token for Amazon MSK itself, with the AWS credentials from its environment.
     MskIam(AwsIam),
 }
 
+/// The OAuth client as which the relay requests tokens.
 #[derive(Clone, Debug)]
 pub struct OidcClient {
     /// The token endpoint.
@@ -45,59 +48,74 @@ pub struct OidcClient {
     pub tls: TlsFiles,
 }
 
-/// Whether librdkafka's property `name` is about tokens, and not known here.
+/// Whether `name` is one of librdkafka's token properties that the relay does not support.
 pub(super) fn is_refused(name: &str) -> bool {
     name.strip_prefix(PREFIX).is_some_and(|rest| !KNOWN.contains(&rest))
 }
 
-/// Takes what is about tokens out of the `properties` of a sink's `field`. `None`: it logs in in another way.
+/// Removes the token settings from a Kafka sink's `properties`, and combines them with its `token_command` and
+/// `aws_iam`. Returns `None` if the sink does not authenticate with tokens. Errors point to `field`, the sink's section.
 pub(super) fn tokens(
     field: &Field<'_>,
     command: Option<SecretCommand>,
     iam: Option<AwsIam>,
     properties: &mut BTreeMap<String, Secret>,
 ) -> Result<Option<KafkaTokens>, ConfigError> {
-    let mut of_tokens = BTreeMap::new();
+    let mut token_properties = BTreeMap::new();
     properties.retain(|name, value| {
-        let is_ours = name == CA_FILE || name.starts_with(PREFIX);
-        if is_ours {
-            of_tokens.insert(name.trim_start_matches(PREFIX).to_owned(), value.clone());
+        let is_token_property = name == CA_FILE || name.starts_with(PREFIX);
+        if is_token_property {
+            token_properties.insert(name.trim_start_matches(PREFIX).to_owned(), value.clone());
         }
-        !is_ours
+        !is_token_property
     });
-    let get = |name: &str| of_tokens.get(name).map(|value| value.expose().to_owned());
-    let need = |name: &str| {
-        get(name).ok_or_else(|| field.invalid(&format!("needs the property `{PREFIX}{name}`")))
+    let optional_property =
+        |name: &str| token_properties.get(name).map(|value| value.expose().to_owned());
+    let required_property = |name: &str| {
+        optional_property(name)
+            .ok_or_else(|| field.invalid(&format!("needs the property `{PREFIX}{name}`")))
     };
+
+    // The prefix also matches the alias `sasl.mechanisms`.
     let mechanism = properties.iter_mut().find(|(name, _)| name.starts_with("sasl.mechanism"));
     let mechanism = mechanism.map(|(_, mechanism)| mechanism);
     if iam.is_some() && mechanism.as_deref().map(Secret::expose) != Some("AWS_MSK_IAM") {
-        let must = "needs the property `sasl.mechanism: AWS_MSK_IAM` for its `aws_iam`";
-        return Err(field.invalid(must));
+        let requirement = "needs the property `sasl.mechanism: AWS_MSK_IAM` for its `aws_iam`";
+        return Err(field.invalid(requirement));
     }
-    let is_oidc = get("method").is_some_and(|method| method.eq_ignore_ascii_case("oidc"));
+
+    let is_oidc =
+        optional_property("method").is_some_and(|method| method.eq_ignore_ascii_case("oidc"));
     let source = match (mechanism.as_deref().map_or("", Secret::expose), command) {
         ("OAUTHBEARER", Some(command)) => TokenSource::Command(command),
         (_, Some(_)) => {
-            let must = "needs the property `sasl.mechanism: OAUTHBEARER` for its `token_command`";
-            return Err(field.invalid(must));
+            let requirement =
+                "needs the property `sasl.mechanism: OAUTHBEARER` for its `token_command`";
+            return Err(field.invalid(requirement));
         }
         ("AWS_MSK_IAM", None) => {
             need_feature(field)?;
-            // To the brokers it is a token like any other.
-            mechanism.into_iter().for_each(|it| *it = Secret::new("OAUTHBEARER"));
+            // librdkafka does not know `AWS_MSK_IAM`. The brokers accept its token through OAUTHBEARER.
+            if let Some(mechanism) = mechanism {
+                *mechanism = Secret::new("OAUTHBEARER");
+            }
             TokenSource::MskIam(iam.unwrap_or_default())
         }
         ("OAUTHBEARER", None) if is_oidc => {
-            let url = need("token.endpoint.url")?;
-            if url.parse().ok().as_ref().and_then(http_address).is_none() {
-                let must = format!("needs an `https://…` URL in `{PREFIX}token.endpoint.url`");
-                return Err(field.invalid(&must));
+            let url = required_property("token.endpoint.url")?;
+            let is_valid_url = url.parse().is_ok_and(|uri| http_address(&uri).is_some());
+            if !is_valid_url {
+                let requirement =
+                    format!("needs an `https://…` URL in `{PREFIX}token.endpoint.url`");
+                return Err(field.invalid(&requirement));
             }
-            let secret = Secret::new(need("client.secret")?);
-            let tls = TlsFiles { ca_file: get(CA_FILE).map(PathBuf::from), ..TlsFiles::default() };
-            let id = need("client.id")?;
-            let scope = get("scope");
+            let secret = Secret::new(required_property("client.secret")?);
+            let tls = TlsFiles {
+                ca_file: optional_property(CA_FILE).map(PathBuf::from),
+                ..TlsFiles::default()
+            };
+            let id = required_property("client.id")?;
+            let scope = optional_property("scope");
             TokenSource::Oidc(OidcClient { url, id, secret, scope, tls })
         }
         ("OAUTHBEARER", None) => {
@@ -108,26 +126,30 @@ pub(super) fn tokens(
         }
         _ => return Ok(None),
     };
-    let extensions = extensions(&get("extensions").unwrap_or_default()).ok_or_else(|| {
-        field.invalid(&format!(
+
+    let extensions =
+        extensions(&optional_property("extensions").unwrap_or_default()).ok_or_else(|| {
+            field.invalid(&format!(
             "needs `NAME=VALUE,…` in its property `{PREFIX}extensions`: names are letters only and \
              not `auth`, and values are ASCII"
         ))
-    })?;
+        })?;
     Ok(Some(KafkaTokens { source, extensions }))
 }
 
-/// `None` for what librdkafka would refuse together with each token (RFC 7628, section 3.1).
+/// Parses SASL extensions of the form `NAME=VALUE,…`. Returns `None` if they violate RFC 7628, section 3.1, because
+/// librdkafka would then reject every token.
 fn extensions(text: &str) -> Option<Vec<(String, String)>> {
-    let pair = |pair: &str| {
+    let parse_pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
         let name = name.trim();
         let value = value.trim();
-        let is_name = !matches!(name, "" | "auth") && name.chars().all(|c| c.is_ascii_alphabetic());
-        let is_value = value.chars().all(|c| c.is_ascii_graphic() || " \t\r\n".contains(c));
-        (is_name && is_value).then(|| (name.to_owned(), value.to_owned()))
+        let is_valid_name =
+            !matches!(name, "" | "auth") && name.chars().all(|c| c.is_ascii_alphabetic());
+        let is_valid_value = value.chars().all(|c| c.is_ascii_graphic() || " \t\r\n".contains(c));
+        (is_valid_name && is_valid_value).then(|| (name.to_owned(), value.to_owned()))
     };
-    text.split(',').filter(|pair| !pair.trim().is_empty()).map(pair).collect()
+    text.split(',').filter(|pair| !pair.trim().is_empty()).map(parse_pair).collect()
 }
 
 #[cfg(test)]
@@ -135,6 +157,7 @@ mod tests {
     use super::*;
     use crate::config::{Config, SinkConfig};
 
+    /// Parses a Kafka sink that has the YAML entries `kafka`, and returns its token settings.
     fn tokens_of(kafka: &str) -> Result<KafkaTokens, String> {
         let source = "source: {postgres: {url: 'postgres://u@h/d', slot: s}}";
         let yaml = format!("{source}\nsinks: {{k: {{kafka: {{brokers: 'b:1', {kafka}}}}}}}");
@@ -154,10 +177,11 @@ mod tests {
 
     #[test]
     fn the_method_may_be_in_capitals() {
-        let own =
+        let properties =
             ["method: OIDC", "token.endpoint.url: 'https://a'", "client.id: a", "client.secret: b"];
-        let own = own.map(|it| format!("{PREFIX}{it}")).join(", ");
-        let tokens = tokens_of(&format!("properties: {{sasl.mechanism: OAUTHBEARER, {own}}}"));
+        let properties = properties.map(|it| format!("{PREFIX}{it}")).join(", ");
+        let tokens =
+            tokens_of(&format!("properties: {{sasl.mechanism: OAUTHBEARER, {properties}}}"));
         assert!(matches!(tokens.unwrap().source, TokenSource::Oidc(_)));
     }
 
@@ -165,7 +189,8 @@ mod tests {
     fn aws_iam_needs_its_mechanism_and_its_feature() {
         let msk = "properties: {sasl.mechanism: AWS_MSK_IAM}";
         if !cfg!(feature = "aws") {
-            return assert!(tokens_of(msk).unwrap_err().contains("lacks the Cargo feature `aws`"));
+            assert!(tokens_of(msk).unwrap_err().contains("lacks the Cargo feature `aws`"));
+            return;
         }
         for (kafka, expected) in [
             ("aws_iam: {}".to_owned(), "`sasl.mechanism: AWS_MSK_IAM`"),

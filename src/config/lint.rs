@@ -1,11 +1,12 @@
-//! Settings that are valid, but probably not what was meant.
+//! Finds settings that are valid but probably not what was meant, such as `key: aggregate_id` instead of
+//! `key: ${aggregate_id}`. [`Config::warnings`] returns them for display. They never keep a configuration from loading.
 
 use super::{
     AvroConfig, ColumnConfig, Config, Location, RouteConfig, TargetConfig, TemplatePart,
     TemplateText,
 };
 
-/// The default columns, ours and Debezium's.
+/// The default column names of pgoutbox and of Debezium.
 const USUAL_COLUMNS: [&str; 9] = [
     "id",
     "aggregate_type",
@@ -20,29 +21,34 @@ const USUAL_COLUMNS: [&str; 9] = [
 
 #[derive(Clone, Debug)]
 pub struct ConfigWarning {
+    /// The position in the file, or the default location if the warning is not about a single value.
     pub location: Location,
     pub message: String,
     pub fix: String,
 }
 
 impl Config {
-    /// `columns` are those of the outbox tables, if they are known.
+    /// Returns all warnings, including those that were found during parsing. `columns` are the column names of the
+    /// outbox tables, and may be empty if they are not known.
     pub fn warnings(&self, columns: &[&str]) -> Vec<ConfigWarning> {
-        let mut known = [&USUAL_COLUMNS, columns].concat();
+        let mut known_columns = [&USUAL_COLUMNS, columns].concat();
         for table in self.source.kinds() {
-            known.extend(table.order_by.iter().map(String::as_str));
-            known.extend(table.columns.values().filter_map(|column| match column {
+            known_columns.extend(table.order_by.iter().map(String::as_str));
+            known_columns.extend(table.columns.values().filter_map(|column| match column {
                 ColumnConfig::Name(name) => Some(name.as_str()),
                 ColumnConfig::Value(_) | ColumnConfig::Null => None,
             }));
         }
+
+        // A template without a location is a built-in default, which needs no check.
         let templates = self
             .routes
             .iter()
             .flat_map(templates)
-            .filter(|(_, it)| it.location != Location::default());
+            .filter(|(_, template)| template.location != Location::default());
         let mistakes =
-            templates.filter_map(|(setting, template)| mistake(&setting, template, &known));
+            templates.filter_map(|(setting, template)| mistake(&setting, template, &known_columns));
+
         let mut warnings = self.likely_mistakes.clone();
         warnings.extend(mistakes);
         warnings.sort_by_key(|warning| warning.location);
@@ -51,8 +57,13 @@ impl Config {
         warnings
     }
 
+    /// Warns if a change in the schema registry can change the bytes of Avro keys, and with them their partitions.
     fn unstable_keys(&self) -> Option<ConfigWarning> {
-        self.routes.iter().flat_map(|it| &it.avro).any(AvroConfig::has_unstable_key).then(|| ConfigWarning {
+        let mut avro_configs = self.routes.iter().flat_map(|route| &route.avro);
+        if !avro_configs.any(AvroConfig::has_unstable_key) {
+            return None;
+        }
+        Some(ConfigWarning {
             location: Location::default(),
             message: "with `avro.key.shared`, registering a topic's own key subject changes the schema ID in its keys, which moves \
                       them to other partitions".to_owned(),
@@ -60,9 +71,14 @@ impl Config {
         })
     }
 
+    /// Warns if other hosts can read payloads from the HTTP endpoint without a token.
     fn exposed_payloads(&self) -> Option<ConfigWarning> {
-        let listen = self.http_listen.filter(|it| !it.ip().to_canonical().is_loopback())?;
-        (self.http_payloads && self.http_token.is_none()).then(|| ConfigWarning {
+        let listen = self.http_listen?;
+        let is_loopback = listen.ip().to_canonical().is_loopback();
+        if is_loopback || !self.http_payloads || self.http_token.is_some() {
+            return None;
+        }
+        Some(ConfigWarning {
             location: Location::default(),
             message: format!(
                 "with `http.show_payloads`, any client that reaches {listen} can read payloads"
@@ -85,10 +101,12 @@ pub(super) fn looks_like_column(text: &str) -> bool {
     USUAL_COLUMNS.contains(&text) || (is_name && has_usual_suffix)
 }
 
+/// Returns the templates of the route's destination, key and headers, each with the name of its setting.
 fn templates(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText)> {
     let target = match &route.target {
         TargetConfig::Topic { topic, key, rules } => {
-            [(rules.word, Some(topic)), ("key", key.as_ref())].to_vec()
+            // The setting is `topic`, `subject` or `path`, depending on the sink.
+            vec![(rules.word, Some(topic)), ("key", key.as_ref())]
         }
         TargetConfig::Exchange { exchange, routing_key } => {
             vec![("exchange", Some(exchange)), ("routing_key", Some(routing_key))]
@@ -100,21 +118,42 @@ fn templates(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText
     target.chain(route.headers.iter().map(|(name, template)| (format!("headers.{name}"), template)))
 }
 
-/// Quotes only column names, because a literal may come from a secret.
-fn mistake(setting: &str, template: &TemplateText, known: &[&str]) -> Option<ConfigWarning> {
-    let is_column = |text: &&str| known.contains(text) || looks_like_column(text);
-    let (message, fix) = template.parts.iter().find_map(|part| match part {
-        TemplatePart::Literal(text) if template.parts.len() == 1 && is_column(&text.as_str()) => {
-            Some((format!("`{setting}` is the constant text `{text}` for every event, not that column's value"), format!("write `${{{text}}}`")))
-        }
-        TemplatePart::Literal(text) => {
-            let after_braces = text.split('{').skip(1);
-            let name = after_braces.filter_map(|rest| rest.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()).find(is_column)?;
-            Some((format!("`{setting}` has `{name}` as literal text, because a placeholder needs both `$` and braces"), format!("write `${{{name}}}`")))
-        }
-        TemplatePart::Placeholder(name, _) => (is_variable_name(name) && !known.contains(&name.as_str())).then(|| {
-            (format!("`{setting}` refers to a column `{name}`"), format!("for the environment variable, write `${{env:{name}}}`"))
-        }),
-    })?;
-    Some(ConfigWarning { location: template.location, message, fix })
+/// Returns a warning for the first part of `template` that looks like a mistyped placeholder. The warning quotes only
+/// column names, because other literal text may come from a secret.
+fn mistake(
+    setting: &str,
+    template: &TemplateText,
+    known_columns: &[&str],
+) -> Option<ConfigWarning> {
+    let is_column = |text: &str| known_columns.contains(&text) || looks_like_column(text);
+    let warning =
+        |message: String, fix: String| ConfigWarning { location: template.location, message, fix };
+
+    template.parts.iter().find_map(|part| match part {
+    // The whole template is a bare column name.
+    TemplatePart::Literal(text) if template.parts.len() == 1 && is_column(text) => {
+    let message = format!("`{setting}` is the constant text `{text}` for every event, not that column's value");
+    Some(warning(message, format!("write `${{{text}}}`")))
+    }
+    // A column name is in braces without a `$`, as in `{aggregate_id}`.
+    TemplatePart::Literal(text) => {
+    let after_braces = text.split('{').skip(1);
+    let name = after_braces.filter_map(leading_identifier).find(|name| is_column(name))?;
+    let message = format!("`{setting}` has `{name}` as literal text, because a placeholder needs both `$` and braces");
+    Some(warning(message, format!("write `${{{name}}}`")))
+    }
+    // A placeholder such as `${TOPIC}` probably lacks `env:`.
+    TemplatePart::Placeholder(name, _) => {
+    if !is_variable_name(name) || known_columns.contains(&name.as_str()) {
+    return None;
+    }
+    let message = format!("`{setting}` refers to a column `{name}`");
+    Some(warning(message, format!("for the environment variable, write `${{env:{name}}}`")))
+    }
+    })
+}
+
+/// Returns the letters, digits and underscores with which `text` begins, after any whitespace.
+fn leading_identifier(text: &str) -> Option<&str> {
+    text.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()
 }

@@ -1,17 +1,19 @@
-//! `source.postgres.messages`: events without a table, written with `pg_logical_emit_message`.
+//! Parses `source.postgres.messages`, which selects the logical messages that are events, by their prefix. An
+//! application writes them to the WAL with `pg_logical_emit_message`, and so needs no outbox table.
 
 use std::collections::BTreeMap;
 
 use super::field::{Field, Fields};
 use super::{ColumnConfig, ConfigError, TableConfig, table};
 
-/// The longest prefix, in bytes.
+/// The maximum length of a logical message's prefix.
 pub const MAX_PREFIX: usize = 255;
 
-/// What the messages of one prefix are.
+/// The settings for the logical messages with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogicalConfig {
-    /// As if they were rows of a table that has the prefix as its name, and no schema.
+    /// The roles and the ordering key of the messages. They are treated as the rows of a table whose name is the prefix
+    /// and whose schema is empty.
     pub table: TableConfig,
     pub content: LogicalContent,
 }
@@ -22,15 +24,16 @@ impl LogicalConfig {
     }
 }
 
+/// How the content of a logical message is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogicalContent {
-    /// A JSON object whose members are the columns.
+    /// The content is a JSON object whose members are the event's columns.
     Columns,
-    /// The payload itself.
+    /// The whole content is the event's payload.
     Payload,
 }
 
-/// All of them; no prefix twice.
+/// Parses the `messages` list, and rejects duplicate prefixes.
 pub(super) fn messages(field: &Field<'_>) -> Result<Vec<LogicalConfig>, ConfigError> {
     let mut messages: Vec<LogicalConfig> = Vec::new();
     for item in field.list()? {
@@ -45,9 +48,10 @@ pub(super) fn messages(field: &Field<'_>) -> Result<Vec<LogicalConfig>, ConfigEr
 
 fn message(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
     let fields = item.fields(&["prefix", "content", "columns", "order_by"])?;
-    let must = "must be 1 to 255 bytes";
+    let requirement = "must be 1 to 255 bytes";
     let prefix = fields.need("prefix")?;
-    let prefix = prefix.valid_text(must, |prefix| (1..=MAX_PREFIX).contains(&prefix.len()))?;
+    let prefix =
+        prefix.valid_text(requirement, |prefix| (1..=MAX_PREFIX).contains(&prefix.len()))?;
     let contents = [("columns", LogicalContent::Columns), ("payload", LogicalContent::Payload)];
     let content = fields.read_or("content", "columns", |field| field.choice(&contents))?;
     let columns = fields.read("columns", table::columns)?.unwrap_or_default();
@@ -65,19 +69,22 @@ fn message(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
     Ok(LogicalConfig { table, content })
 }
 
-/// Where the content is the payload, all else can only be constants.
+/// Rejects `order_by`, and any role in `columns` that names a JSON member. With `content: payload`, the content is not
+/// split into members, so roles can only be constants.
 fn has_no_members(
     fields: &Fields<'_>,
     columns: &BTreeMap<String, ColumnConfig>,
 ) -> Result<(), ConfigError> {
-    let must =
+    let requirement =
         "cannot refer to a JSON field: with `content: payload`, the content is the payload itself";
     if let Some(order_by) = fields.get("order_by") {
-        return Err(order_by.invalid(must));
+        return Err(order_by.invalid(requirement));
     }
     for (role, column) in columns {
-        if let (ColumnConfig::Name(_), Some(field)) = (column, fields.get("columns")) {
-            let fix = format!("{must}; for a constant, use `{role}: {{value: …}}`");
+        if matches!(column, ColumnConfig::Name(_))
+            && let Some(field) = fields.get("columns")
+        {
+            let fix = format!("{requirement}; for a constant, use `{role}: {{value: …}}`");
             return Err(field.invalid(&fix));
         }
     }

@@ -1,43 +1,46 @@
-//! What a route's messages hold besides key and headers: `timestamp`, `partition`, `payload`, `value`,
-//! `empty_payload`, `cloudevents` and `converters`.
+//! Parses the settings of a route that determine the timestamp, partition, value and encoding of its messages.
+//! `config::route` calls this module, and handles the destination, the key and the headers.
 
 use super::cloudevents::{self, CloudEventsConfig, CloudEventsMode};
 use super::converters::{self, ConvertersConfig};
 use super::field::{Field, Fields};
 use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};
 
-/// The keys of a route that are read here.
+/// The YAML keys of a route that this module parses.
 pub(super) const KEYS: [&str; 7] =
     ["timestamp", "partition", "payload", "value", "empty_payload", "cloudevents", "converters"];
 
-/// By default the payload as it is, with the time of its commit.
+/// How a route builds a message from a row. By default, the value is the unchanged payload, and the timestamp is the
+/// commit time.
 #[derive(Clone, Debug, Default)]
 pub struct MessageConfig {
     pub timestamp: TimestampConfig,
-    /// Kafka: the column that has the partition.
+    /// The column that holds the Kafka partition number, if the application chooses the partition.
     pub partition: Option<TemplateText>,
-    /// One placeholder that replaces the payload column.
+    /// A single placeholder, such as `${content.body}`, that supplies the payload instead of the payload column.
     pub payload: Option<TemplateText>,
-    /// What is sent in place of the payload.
+    /// A JSON value that is built from the row and sent instead of the payload.
     pub value: Option<JsonConfig>,
-    /// There is no value where the payload is NULL or blank.
+    /// Whether a NULL or blank payload is sent as a tombstone, which is a message without a value.
     pub makes_tombstones: bool,
     pub cloudevents: Option<CloudEventsConfig>,
+    /// The Kafka Connect encodings to imitate.
     pub converters: ConvertersConfig,
 }
 
 /// Where a message's time comes from.
 #[derive(Clone, Debug, Default)]
 pub enum TimestampConfig {
+    /// The timestamp is the commit time of the event's transaction.
     #[default]
     Commit,
-    /// The broker's clock, or that of its client.
+    /// The relay sets no timestamp, so the broker or its client library uses the current time.
     Broker,
-    /// A `timestamptz` or `timestamp`, or a number with this unit.
+    /// The timestamp comes from a `timestamptz` or `timestamp` column, or from a numeric column with a `unit`.
     Column { column: TemplateText, unit: Option<TimeUnit> },
 }
 
-/// What a number counts since 1970.
+/// The unit of a numeric Unix timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {
     Seconds,
@@ -46,28 +49,33 @@ pub enum TimeUnit {
     Nanos,
 }
 
-/// A JSON value to be made from a row.
+/// The template of a JSON value that is built from a row.
 #[derive(Clone, Debug)]
 pub enum JsonConfig {
-    /// One placeholder alone gives its column's value with its type; anything else is text.
+    /// A template that is a single placeholder yields the column's value with its type. Any other yields a string.
     Value(TemplateText),
+    /// An object has these members, each with its name.
     Object(Vec<(String, JsonConfig)>),
 }
 
 impl MessageConfig {
-    /// Whether a CloudEvent is the whole value.
+    /// Whether the route uses the structured mode of CloudEvents, in which the message value is the whole CloudEvent.
     pub(super) fn is_structured(&self) -> bool {
-        self.cloudevents.as_ref().is_some_and(|it| it.mode == CloudEventsMode::Value)
+        self.cloudevents
+            .as_ref()
+            .is_some_and(|cloudevents| cloudevents.mode == CloudEventsMode::Value)
     }
 
-    /// Every template in it.
+    /// Returns all templates of these settings, so that their columns can be checked against the outbox table.
     pub(super) fn templates(&self) -> Vec<&TemplateText> {
         let mut templates: Vec<&TemplateText> = self.partition.iter().collect();
         templates.extend(self.payload.iter().chain(&self.converters.schema_name));
         if let TimestampConfig::Column { column, .. } = &self.timestamp {
             templates.push(column);
         }
-        self.value.iter().for_each(|value| value.list(&mut templates));
+        if let Some(value) = &self.value {
+            value.list(&mut templates);
+        }
         templates.extend(self.cloudevents.iter().flat_map(CloudEventsConfig::templates));
         templates
     }
@@ -77,33 +85,38 @@ impl JsonConfig {
     fn list<'a>(&'a self, templates: &mut Vec<&'a TemplateText>) {
         match self {
             Self::Value(template) => templates.push(template),
-            Self::Object(members) => members.iter().for_each(|(_, value)| value.list(templates)),
+            Self::Object(members) => {
+                for (_, value) in members {
+                    value.list(templates);
+                }
+            }
         }
     }
 }
 
-/// Reads those of a route's fields that are in [`KEYS`].
+/// Parses the [`KEYS`] among the `fields` of a route that sends to `sink`.
 pub(super) fn message(
     fields: &Fields<'_>,
     sink: &SinkConfig,
 ) -> Result<MessageConfig, ConfigError> {
-    let empty = [("keep", false), ("tombstone", true)];
+    let tombstone_choices = [("keep", false), ("tombstone", true)];
     let message = MessageConfig {
         payload: fields.read("payload", payload)?,
         converters: fields.read("converters", converters::converters)?.unwrap_or_default(),
         timestamp: fields.read_or("timestamp", "commit", timestamp)?,
         partition: fields.read("partition", Field::column)?,
         value: fields.read("value", json)?,
-        makes_tombstones: fields.read_or("empty_payload", "keep", |field| field.choice(&empty))?,
+        makes_tombstones: fields
+            .read_or("empty_payload", "keep", |field| field.choice(&tombstone_choices))?,
         cloudevents: fields.read("cloudevents", |field| cloudevents::cloudevents(field, sink))?,
     };
     if message.payload.is_some() && message.value.is_some() {
-        let must = "cannot be combined with `value`: use its placeholder there";
-        return Err(fields.need("payload")?.invalid(must));
+        let requirement = "cannot be combined with `value`: use its placeholder there";
+        return Err(fields.need("payload")?.invalid(requirement));
     }
     if message.is_structured() && message.converters.value.is_some() {
-        let must = "cannot have a `value` converter with `cloudevents: {mode: structured}`";
-        return Err(fields.need("converters")?.invalid(must));
+        let requirement = "cannot have a `value` converter with `cloudevents: {mode: structured}`";
+        return Err(fields.need("converters")?.invalid(requirement));
     }
     Ok(message)
 }
@@ -118,8 +131,8 @@ fn payload(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
 
 fn timestamp(field: &Field<'_>) -> Result<TimestampConfig, ConfigError> {
     if !field.is_map() {
-        let must = "must be `commit`, `broker` or `{column: NAME}`";
-        return field.parsed(must, |text| match text {
+        let requirement = "must be `commit`, `broker` or `{column: NAME}`";
+        return field.parsed(requirement, |text| match text {
             "commit" => Some(TimestampConfig::Commit),
             "broker" => Some(TimestampConfig::Broker),
             _ => None,
@@ -142,6 +155,9 @@ fn json(field: &Field<'_>) -> Result<JsonConfig, ConfigError> {
     if !field.is_map() {
         return field.template().map(JsonConfig::Value);
     }
-    let member = |(name, value): (&str, &Field<'_>)| Ok((name.to_owned(), json(value)?));
-    field.named()?.into_iter().map(member).collect::<Result<_, _>>().map(JsonConfig::Object)
+    let mut members = Vec::new();
+    for (name, value) in field.named()? {
+        members.push((name.to_owned(), json(value)?));
+    }
+    Ok(JsonConfig::Object(members))
 }

@@ -1,7 +1,8 @@
-//! Collects the values that are valid as written, but probably mean something else.
+//! Collects the configuration values that are valid as written but probably mean something else, such as `$NAME`
+//! instead of `${env:NAME}`.
 //!
-//! Only the parsers of the YAML fields see a value before `${…}` is substituted, so they record these mistakes, and [`Config::warnings`] reports
-//! them. If the same value turns out to be invalid, its error gets the correction instead.
+//! Only the parsers of the YAML fields see a value before `${…}` is substituted, so they record these mistakes, and
+//! [`Config::warnings`] reports them. If the same value turns out to be invalid, its error gets the correction instead.
 //!
 //! [`Config::warnings`]: super::Config::warnings
 
@@ -13,13 +14,13 @@ use super::{ConfigError, ConfigWarning, Location};
 #[derive(Debug)]
 pub(super) struct LikelyMistake {
     pub(super) message: String,
-    /// What to write for the probable meaning.
+    /// The advice on how to write what was probably meant.
     pub(super) correction: String,
-    /// What to write if the text is meant literally. Following it removes the warning.
+    /// The advice on how to avoid the warning if the text is meant literally. It is `None` if there is no such advice.
     pub(super) if_literal: Option<String>,
 }
 
-/// At most one mistake for each place in the file, so a YAML alias does not repeat a warning.
+/// The likely mistakes in one file. Each location has at most one, so that a YAML alias does not repeat a warning.
 #[derive(Debug, Default)]
 pub(super) struct LikelyMistakes(RefCell<BTreeMap<Location, LikelyMistake>>);
 
@@ -28,12 +29,12 @@ impl LikelyMistakes {
         self.0.borrow_mut().insert(location, mistake);
     }
 
-    /// Withdraws the mistake at a place where the text turns out to be intended.
+    /// Withdraws the mistake at `location`, because the text turns out to be intended.
     pub(super) fn forget(&self, location: Location) {
         self.0.borrow_mut().remove(&location);
     }
 
-    /// Moves the correction for the error's value, if there is one, into the error.
+    /// If a mistake is recorded at the error's location, removes it and appends its correction to the error's message.
     pub(super) fn explain(&self, mut error: ConfigError) -> ConfigError {
         if let Some(mistake) = self.0.borrow_mut().remove(&error.location) {
             error.message = format!("{}; {}", error.message, mistake.correction);

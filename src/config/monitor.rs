@@ -1,34 +1,35 @@
-//! `monitor`.
+//! Parses the `monitor` section. The monitor periodically queries PostgreSQL over an SQL connection, to report the
+//! slot's lag and to forecast when the WAL will reach its limit or fill its disk.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::field::Field;
+use super::field::{EIB, Field, MIB};
 
-/// What is checked over ordinary connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MonitorConfig {
     /// How often to check the slot, and the publication's coverage.
     pub interval: Duration,
-    /// Also the server's other replication slots.
+    /// Whether to monitor the server's other replication slots as well as the relay's own.
     pub all_slots: bool,
-    /// The volume that WAL may fill.
+    /// The volume that holds the WAL. Without it, the monitor cannot forecast a full disk.
     pub wal_volume: Option<WalVolume>,
 }
 
+/// How the monitor determines the free space on the volume that holds the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WalVolume {
-    /// Its size in bytes, as the file says: what the WAL does not take is free.
+    /// The volume has this size in bytes. All space that the WAL does not use is assumed to be free.
     Size(u64),
-    /// A path on it, for a relay that runs beside the server: the system knows what is free.
+    /// The operating system reports the free space at this path. The relay must run where the volume is mounted.
     Path(PathBuf),
 }
 
 pub(super) fn monitor(field: &Field<'_>) -> Result<MonitorConfig, ConfigError> {
     let fields = field.fields(&["interval", "all_slots", "wal_volume_size", "wal_volume_path"])?;
-    let least = Duration::from_millis(100);
-    let size = fields.read("wal_volume_size", |f| f.size(1 << 20, 1 << 60))?;
+    let min_interval = Duration::from_millis(100);
+    let size = fields.read("wal_volume_size", |field| field.size(MIB, EIB))?;
     let path = fields.read("wal_volume_path", Field::filled_text)?;
     let wal_volume = match (size, path) {
         (Some(_), Some(_)) => {
@@ -40,8 +41,8 @@ pub(super) fn monitor(field: &Field<'_>) -> Result<MonitorConfig, ConfigError> {
     };
     let yes_no = [("true", true), ("false", false)];
     Ok(MonitorConfig {
-        interval: fields.read_or("interval", "5s", |f| f.duration(least))?,
-        all_slots: fields.read_or("all_slots", "false", |f| f.choice(&yes_no))?,
+        interval: fields.read_or("interval", "5s", |field| field.duration(min_interval))?,
+        all_slots: fields.read_or("all_slots", "false", |field| field.choice(&yes_no))?,
         wal_volume,
     })
 }

@@ -1,28 +1,32 @@
-//! What becomes of an event that cannot be delivered: `refused`, `dead_letter` and `unroutable` of a route, and `parking`.
+//! Parses the settings that tell the relay what to do with an event that cannot be delivered: a route's `refused`,
+//! `dead_letter` and `unroutable`, and the limits in the top-level `parking` section.
 
-use super::field::{Field, Fields};
+use super::field::{Field, Fields, MIB, PIB};
 use super::target::dead_letter;
 use super::{ConfigError, TargetConfig};
 use crate::primitives::failure::{Class, Failure};
 
-/// What a route has for events that their destination does not take.
+/// The upper limit of `parking.max_events` with Cassandra.
+const MAX_CASSANDRA_PARKED_EVENTS: usize = 25_000;
+
+/// What a route does with an event that its destination rejects. This is the setting `refused`.
 #[derive(Clone, Debug, Default)]
 pub enum Refused {
-    /// The event and the later ones of its ordering key wait in the table, until they can be sent.
+    /// The event and the later events of its ordering key are parked in the database until they can be delivered.
     #[default]
     Park,
-    /// They wait in memory, and the confirmed position stands before them.
+    /// The event and the later events of its key are held in memory, and the confirmed position does not pass them.
     Halt,
-    /// An event that is refused for good is given up, and counted. Any other is parked.
+    /// A poison event is discarded and counted. Any other rejected event is parked.
     Drop,
-    /// An event that is refused for good goes there, or is kept in the table; its key goes on without it. Any
-    /// other is parked.
+    /// A poison event is sent to this destination or, with `None`, kept as a dead letter in the table of parked events.
+    /// Its key continues without it. Any other rejected event is parked.
     DeadLetter(Option<TargetConfig>),
 }
 
 impl Refused {
-    /// Whether an event that is refused for this reason is given up, so that its ordering key goes on without it.
-    /// What is not the event's own fault is no reason for that.
+    /// Whether an event that is rejected for `reason` is dropped or dead-lettered, so that its key continues without it.
+    /// That applies only to poison events, never to failures that the event did not cause.
     pub fn gives_up(&self, reason: &Failure) -> bool {
         matches!(self, Self::Drop | Self::DeadLetter(_)) && reason.class() == Class::Poison
     }
@@ -33,29 +37,30 @@ impl Refused {
 pub struct ParkingConfig {
     pub max_events: usize,
     pub max_bytes: u64,
-    /// An event that is itself the cause of this many rejections becomes a dead letter.
+    /// An event that itself causes this many rejections becomes a dead letter. `None` is no limit.
     pub max_attempts: Option<u32>,
 }
 
-/// `refused` and `dead_letter` of a route to `target` in the sink `of`.
+/// Parses `refused` and `dead_letter` from the `fields` of a route, whose normal destination is `target`.
 pub(super) fn refused(
     fields: &Fields<'_>,
-    of: &str,
+    sink_name: &str,
     target: &TargetConfig,
 ) -> Result<Refused, ConfigError> {
-    let to = fields.get("dead_letter");
-    // Who says where dead letters go wants them there.
-    let default = if to.is_some() { "dead_letter" } else { "park" };
-    let words = ["park", "halt", "drop", "dead_letter"].map(|word| (word, word));
-    let word = fields.read_or("refused", default, |field| field.choice(&words))?;
-    match (word, to) {
-        ("dead_letter", to) => {
-            let to = to.map(|field| dead_letter(field, of, target)).transpose()?;
-            Ok(Refused::DeadLetter(to))
+    let dead_letter_field = fields.get("dead_letter");
+    // Naming a dead-letter destination implies the policy `dead_letter`.
+    let default = if dead_letter_field.is_some() { "dead_letter" } else { "park" };
+    let policies = ["park", "halt", "drop", "dead_letter"].map(|policy| (policy, policy));
+    let policy = fields.read_or("refused", default, |field| field.choice(&policies))?;
+    match (policy, dead_letter_field) {
+        ("dead_letter", dead_letter_field) => {
+            let dead_letter_target =
+                dead_letter_field.map(|field| dead_letter(field, sink_name, target)).transpose()?;
+            Ok(Refused::DeadLetter(dead_letter_target))
         }
         (_, Some(field)) => {
             let message =
-                format!("`dead_letter` conflicts with `refused: {word}`: remove one of them");
+                format!("`dead_letter` conflicts with `refused: {policy}`: remove one of them");
             Err(ConfigError::invalid(field.key_location, message))
         }
         ("halt", None) => Ok(Refused::Halt),
@@ -64,7 +69,8 @@ pub(super) fn refused(
     }
 }
 
-/// `unroutable` of a route to `target`.
+/// Parses a route's `unroutable`, and returns whether to drop the events that no RabbitMQ queue is bound to receive.
+/// The result is `false` for other sinks.
 pub(super) fn drops_unroutable(
     fields: &Fields<'_>,
     target: &TargetConfig,
@@ -75,14 +81,19 @@ pub(super) fn drops_unroutable(
     fields.read_or("unroutable", "keep", |field| field.choice(&[("keep", false), ("drop", true)]))
 }
 
-/// Cassandra keeps parked events in one partition, with a range tombstone between any two.
+/// Parses the `parking` section. The limits are lower for Cassandra, which keeps all parked events in one partition,
+/// where a read may have to skip a range tombstone between any two of them.
 pub(super) fn parking(field: &Field<'_>, is_cassandra: bool) -> Result<ParkingConfig, ConfigError> {
     let fields = field.fields(&["max_events", "max_bytes", "max_attempts"])?;
-    let (events, bytes) = if is_cassandra { ("10000", "64MiB") } else { ("200000", "1GiB") };
-    let max_bytes = fields.read_or("max_bytes", bytes, |field| field.size(1 << 20, 1 << 50))?;
-    let max_events = fields.read_or("max_events", events, |field| match field.count()? {
-        25_001.. if is_cassandra => Err(field.invalid("must be at most 25000 with Cassandra")),
-        count => Ok(count),
+    let default_events = if is_cassandra { "10000" } else { "200000" };
+    let default_bytes = if is_cassandra { "64MiB" } else { "1GiB" };
+    let max_bytes = fields.read_or("max_bytes", default_bytes, |field| field.size(MIB, PIB))?;
+    let max_events = fields.read_or("max_events", default_events, |field| {
+        let count = field.count()?;
+        if is_cassandra && count > MAX_CASSANDRA_PARKED_EVENTS {
+            return Err(field.invalid("must be at most 25000 with Cassandra"));
+        }
+        Ok(count)
     })?;
     let max_attempts = fields.read("max_attempts", Field::count)?;
     Ok(ParkingConfig {

@@ -1,4 +1,5 @@
-//! `password`, `password_command` and `aws_iam` of a database or a broker.
+//! Parses `password`, `password_command` and `aws_iam`, the mutually exclusive ways to supply a password. The parsers of
+//! the databases and the brokers share this module.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,51 +9,63 @@ use super::command::command;
 use super::field::{Field, Fields};
 use super::{AwsIam, ConfigError, Secret, SecretCommand};
 
-/// Where a password comes from. One that may change is looked up for each connection.
+/// Where a password comes from. All but a fixed one are looked up for each connection, so that they can be rotated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PasswordSource {
     Fixed(Secret),
     File(PathBuf),
     Command(SecretCommand),
-    /// Only for PostgreSQL.
+    /// The password is an IAM authentication token for Amazon RDS. This applies only to PostgreSQL.
     RdsIam {
         iam: AwsIam,
-        /// By host and port; empty until a connection attempt signs them.
+        /// The signed token for each host and port. The map is empty until a connection attempt signs them.
         tokens: BTreeMap<(String, u16), Secret>,
     },
 }
 
-/// [`password`], or `aws_iam` instead.
+/// Parses `password`, `password_command` or `aws_iam`. Returns `None` if none of them is set.
 pub(super) fn password_or_iam(fields: &Fields<'_>) -> Result<Option<PasswordSource>, ConfigError> {
     let password = password(fields)?;
     let iam = fields.read("aws_iam", aws_iam)?;
-    match fields.get("aws_iam") {
-        Some(field) if iam.is_some() && password.is_some() => {
-            Err(field.invalid("cannot be combined with `password` or `password_command`"))
-        }
-        _ => {
-            Ok(password.or(iam.map(|iam| PasswordSource::RdsIam { iam, tokens: BTreeMap::new() })))
-        }
+    if iam.is_some()
+        && password.is_some()
+        && let Some(field) = fields.get("aws_iam")
+    {
+        return Err(field.invalid("cannot be combined with `password` or `password_command`"));
     }
+    let from_iam = iam.map(|iam| PasswordSource::RdsIam { iam, tokens: BTreeMap::new() });
+    Ok(password.or(from_iam))
 }
 
+/// Parses `password` or `password_command`. Returns `None` if neither is set.
 pub(super) fn password(fields: &Fields<'_>) -> Result<Option<PasswordSource>, ConfigError> {
-    let given = fields.read("password", secret_and_file)?;
-    let fixed = given
-        .map(|(secret, file)| file.map_or(PasswordSource::Fixed(secret), PasswordSource::File));
+    let fixed_or_file = match fields.read("password", secret_and_file)? {
+        Some((_, Some(path))) => Some(PasswordSource::File(path)),
+        Some((secret, None)) => Some(PasswordSource::Fixed(secret)),
+        None => None,
+    };
     let command = fields.read("password_command", command)?.map(PasswordSource::Command);
     match fields.get("password_command") {
-        Some(field) if fixed.is_some() => Err(field.invalid("cannot be combined with `password`")),
-        _ => Ok(fixed.or(command)),
+        Some(field) if fixed_or_file.is_some() => {
+            Err(field.invalid("cannot be combined with `password`"))
+        }
+        _ => Ok(fixed_or_file.or(command)),
     }
 }
 
-/// A secret, and the file that has it, if the value is nothing else. Who gets the file reads it again whenever the secret
-/// is needed, so the relay need not start again when it changes.
+/// Parses a secret. If the value is exactly one `${file:PATH}`, it also returns that file's path.
+///
+/// The caller must then read the file again whenever it needs the secret. The file is therefore removed from the
+/// watched files, so that rotating the secret does not reload the relay.
 pub(super) fn secret_and_file(field: &Field<'_>) -> Result<(Secret, Option<PathBuf>), ConfigError> {
     let secret = field.secret()?;
-    let file = field.scalar()?.strip_prefix("${file:").and_then(|rest| rest.strip_suffix('}'));
-    let file = file.filter(|path| !path.contains('}'));
-    let file = file.and_then(|_| field.expander.inputs.borrow_mut().pop());
-    Ok((secret, file.map(|it| it.path().to_owned())))
+    let path = field.scalar()?.strip_prefix("${file:").and_then(|rest| rest.strip_suffix('}'));
+    let is_single_reference = path.is_some_and(|path| !path.contains('}'));
+    if !is_single_reference {
+        return Ok((secret, None));
+    }
+
+    // Reading the secret above appended its file to the watched files.
+    let file = field.expander.inputs.borrow_mut().pop();
+    Ok((secret, file.map(|file| file.path().to_owned())))
 }

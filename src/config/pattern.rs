@@ -1,4 +1,7 @@
-//! Regular expressions, and names that one makes of others.
+//! Compiles the regular expressions of routes, and implements [`Rename`], which rewrites a destination name with one.
+//!
+//! Each expression is compiled in two forms, which are returned as `[whole, part]`. The `whole` form is anchored and
+//! matches only an entire text. The `part` form is unanchored and finds the first match within a text.
 
 use std::borrow::Cow;
 
@@ -7,8 +10,8 @@ use regex::{Captures, Regex};
 use super::field::{Field, Fields};
 use super::{ConfigError, TemplatePart, did_you_mean, nearest};
 
-/// What other engines have, by what tells of it in the crate's error or in the expression; and what to write
-/// instead.
+/// The features of other regex engines that the `regex` crate lacks. Each entry has the substring that reveals the
+/// feature in the crate's error or in the pattern, a description for the user, and a workaround.
 const UNSUPPORTED: [(&str, &str, &str); 4] = [
     (
         "look-around",
@@ -20,36 +23,44 @@ const UNSUPPORTED: [(&str, &str, &str); 4] = [
     ("(?>", "has an atomic group", "write `(?:…)`"),
 ];
 
-/// The expression, for texts that it matches as a whole, and for the first part that it finds in one.
+/// Compiles the field's text as `[whole, part]`, within the memory limit for the expressions of one file.
 pub(super) fn regex(field: &Field<'_>) -> Result<[Regex; 2], ConfigError> {
-    field.expander.regexes.get(field.text()?).map_err(|wrong| field.invalid(&wrong))
+    field.expander.regexes.get(field.text()?).map_err(|reason| field.invalid(&reason))
 }
 
-/// The same for `pattern`, or what is wrong with it.
+/// Compiles `pattern` as `[whole, part]`, without that limit on the file's total. The error explains the problem.
 pub(crate) fn compile(pattern: &str) -> Result<[Regex; 2], String> {
     with_whole(pattern, Regex::new(pattern))
 }
 
-/// `part` is `pattern` compiled alone, so that unbalanced brackets cannot balance against ours.
+/// Compiles the anchored form of `pattern` and returns `[whole, part]`, or explains why the pattern is invalid.
+///
+/// `part` is the result of compiling `pattern` alone. That must succeed first, because unbalanced parentheses, as in
+/// `a)(b`, would become valid inside the group that anchors it.
 pub(super) fn with_whole(
     pattern: &str,
     part: Result<Regex, regex::Error>,
 ) -> Result<[Regex; 2], String> {
-    let both = part.and_then(|part| Ok([Regex::new(&format!(r"\A(?:{pattern})\z"))?, part]));
+    let both = part.and_then(|part| {
+        let whole = Regex::new(&format!(r"\A(?:{pattern})\z"))?;
+        Ok([whole, part])
+    });
     both.map_err(|error| {
         let text = error.to_string();
-        let is_it = |sign: &str| text.contains(sign) || pattern.contains(sign);
-        if let Some((_, what, instead)) = UNSUPPORTED.into_iter().find(|(sign, ..)| is_it(sign)) {
-            return format!("{what}, which is not supported: {instead}");
+        let is_present = |marker: &str| text.contains(marker) || pattern.contains(marker);
+        if let Some((_, description, workaround)) =
+            UNSUPPORTED.into_iter().find(|(marker, ..)| is_present(marker))
+        {
+            return format!("{description}, which is not supported: {workaround}");
         }
-        // The crate draws the pattern and explains it in the last line.
+        // The crate's message first repeats the pattern, and gives the reason in its last line.
         let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
         format!("is not a valid regular expression: {reason}")
     })
 }
 
-/// How a name becomes another one, in the way of Kafka's `RegexRouter`: the expression must match the whole
-/// name, and then the first part that it finds is replaced. That is mostly the whole name, too.
+/// A rule that rewrites a name as Kafka Connect's `RegexRouter` does. If the expression matches the whole name, its first
+/// unanchored match is replaced. That is usually the whole name too, but `a|ab` replaces only the `a` of `ab`.
 #[derive(Clone, Debug)]
 pub struct Rename {
     whole: Regex,
@@ -57,22 +68,23 @@ pub struct Rename {
     replacement: Vec<Piece>,
 }
 
+/// One piece of a replacement string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
     Literal(String),
-    /// By its number; empty if it has no part in the match.
+    /// The text of the capture group with this number, which is empty if the group did not participate in the match.
     Group(usize),
 }
 
 impl Rename {
-    /// `regex` and `replace`.
+    /// Parses a rule from the keys `regex` and `replace`.
     pub(super) fn read(fields: &Fields<'_>) -> Result<Self, ConfigError> {
         let [whole, part] = regex(fields.need("regex")?)?;
         let replacement = replacement(fields.need("replace")?, &part)?;
         Ok(Self { whole, part, replacement })
     }
 
-    /// A name that does not match stays as it is.
+    /// Returns the rewritten name, or `name` itself if it does not match.
     pub fn apply<'n>(&self, name: &'n str) -> Cow<'n, str> {
         if !self.whole.is_match(name) {
             return Cow::Borrowed(name);
@@ -82,7 +94,8 @@ impl Rename {
         })
     }
 
-    /// Returns this rule's part of [`super::TemplateText::stable_encoding`], which must never change.
+    /// Returns this rule's part of [`super::TemplateText::stable_encoding`]. A resend stores a hash of that text to
+    /// detect changed routes, so the format must never change.
     pub(super) fn stable_encoding(&self) -> String {
         let pieces = self.replacement.iter().map(|piece| match piece {
             Piece::Literal(text) => format!("Literal({text:?})"),
@@ -96,7 +109,7 @@ impl Rename {
         )
     }
 
-    /// What it puts into every name that matches.
+    /// Returns the literal pieces of the replacement, which appear in every rewritten name.
     pub fn literals(&self) -> impl Iterator<Item = &str> {
         self.replacement.iter().filter_map(|piece| match piece {
             Piece::Literal(text) => Some(text.as_str()),
@@ -122,15 +135,18 @@ impl PartialEq for Rename {
 
 impl Eq for Rename {}
 
-/// Java's form: `$1` and `${name}` are groups, and `\` takes the next character as it is.
+/// Parses a replacement in Java's syntax: `$1` and `${name}` refer to groups, and `\` escapes the next character.
 fn replacement(field: &Field<'_>, regex: &Regex) -> Result<Vec<Piece>, ConfigError> {
     let mut pieces = Vec::new();
+    let invalid = |reason: String| field.invalid(&reason);
+    // The template parser splits the text at each `${name}`, but leaves `$1` and escapes in the literal parts.
     for part in field.expander.replacement(field)? {
         match part {
-            TemplatePart::Literal(text) => literal(&text, regex, &mut pieces),
-            TemplatePart::Placeholder(name, _) => named(&name, regex).map(|it| pieces.push(it)),
+            TemplatePart::Literal(text) => literal(&text, regex, &mut pieces).map_err(invalid)?,
+            TemplatePart::Placeholder(name, _) => {
+                pieces.push(named(&name, regex).map_err(invalid)?);
+            }
         }
-        .map_err(|wrong| field.invalid(&wrong))?;
     }
     Ok(pieces)
 }
@@ -138,11 +154,12 @@ fn replacement(field: &Field<'_>, regex: &Regex) -> Result<Vec<Piece>, ConfigErr
 fn named(name: &str, regex: &Regex) -> Result<Piece, String> {
     let number = regex.capture_names().position(|known| known == Some(name));
     number.map(Piece::Group).ok_or_else(|| {
-        let meant = did_you_mean(nearest(name, regex.capture_names().flatten()));
-        format!("refers to group `{name}`, which `regex` does not define{meant}")
+        let suggestion = did_you_mean(nearest(name, regex.capture_names().flatten()));
+        format!("refers to group `{name}`, which `regex` does not define{suggestion}")
     })
 }
 
+/// Splits `text` into literals and numbered groups such as `$1`, resolves its escapes, and appends to `pieces`.
 fn literal(text: &str, regex: &Regex, pieces: &mut Vec<Piece>) -> Result<(), String> {
     let mut literal = String::new();
     let mut rest = text.chars();
@@ -150,10 +167,10 @@ fn literal(text: &str, regex: &Regex, pieces: &mut Vec<Piece>) -> Result<(), Str
         match character {
             '\\' => literal.extend(rest.next()),
             '$' => {
-                let (number, digits) = numbered(rest.as_str(), regex)?;
+                let (number, digit_count) = numbered(rest.as_str(), regex)?;
                 pieces.push(Piece::Literal(std::mem::take(&mut literal)));
                 pieces.push(Piece::Group(number));
-                rest = rest.as_str().get(digits..).unwrap_or_default().chars();
+                rest = rest.as_str().get(digit_count..).unwrap_or_default().chars();
             }
             _ => literal.push(character),
         }
@@ -162,20 +179,20 @@ fn literal(text: &str, regex: &Regex, pieces: &mut Vec<Piece>) -> Result<(), Str
     Ok(())
 }
 
-/// The group whose number `text` begins with, and how many digits that has: as in Java, as many as there is
-/// a group for.
+/// Parses the group number at the start of `text`, and returns it with the count of its digits. As in Java, it takes the
+/// longest number for which a group exists, so with only one group, `$10` is `$1` followed by `0`.
 fn numbered(text: &str, regex: &Regex) -> Result<(usize, usize), String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    if digits == 0 {
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    if digit_count == 0 {
         return Err(
             "has a `$` without a group: write `$1`, or `${name}` for `(?<name>…)`".to_owned()
         );
     }
-    let known = |digits: usize| {
-        let number: usize = text.get(..digits)?.parse().ok()?;
-        (number < regex.captures_len()).then_some((number, digits))
+    let existing_group = |digit_count: usize| {
+        let number: usize = text.get(..digit_count)?.parse().ok()?;
+        (number < regex.captures_len()).then_some((number, digit_count))
     };
-    (1..=digits).rev().find_map(known).ok_or_else(|| {
+    (1..=digit_count).rev().find_map(existing_group).ok_or_else(|| {
         let first = text.get(..1).unwrap_or_default();
         format!("refers to group `${first}`, which `regex` does not define")
     })
@@ -183,9 +200,10 @@ fn numbered(text: &str, regex: &Regex) -> Result<(usize, usize), String> {
 
 #[cfg(test)]
 mod tests {
+    use super::{Piece, Rename, TemplatePart, compile};
     use crate::config::{Config, ConfigError, TargetConfig};
 
-    /// What `regex` and `replace` make of a name.
+    /// Rewrites the topic `name` with a route that has these values for `regex` and `replace`.
     fn rename(regex: &str, replace: &str, name: &str) -> Result<String, ConfigError> {
         let topic = serde_json::json!({"regex": regex, "replace": replace});
         let text = format!("source: {{postgres: {{url: x}}}}\nroutes: [{{topic: {topic}}}]");
@@ -218,7 +236,7 @@ mod tests {
 
     #[test]
     fn names_become_what_java_makes_of_them() {
-        // By `matches()` and then `replaceFirst()`.
+        // The expected names are the results of Java's `matches()` followed by `replaceFirst()`.
         for (regex, replace, name, expected) in [
             ("(?<kind>.*)Event", "events.${kind}", "OrderEvent", "events.Order"),
             ("(?<kind>.*)Event", "events.${kind}", "Order", "Order"),

@@ -1,4 +1,7 @@
-//! Compares the schema with the keys and choices that the parser offers while it reads the samples.
+//! Checks that the JSON Schema agrees with the configuration parser.
+//!
+//! While the parser reads the sample files, it records the keys that each map allows and the choices of each enumerated
+//! value. The tests compare those with the schema. A *closed map* is an object schema that allows no other keys.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,26 +16,34 @@ use crate::config::{AlertMetric, root, text, yaml};
 
 const SAMPLES: &str = "src/config/json_schema/samples";
 
+/// Returns the contents of the files with `extension` in `folder`, which is relative to the crate's root.
 fn files(folder: &str, extension: &str) -> Vec<String> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
     let paths = entries
-        .map(|it| it.unwrap().path())
-        .filter(|it| it.extension().is_some_and(|it| it == extension));
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|found| found == extension));
     paths.map(|path| fs::read_to_string(path).unwrap()).collect()
 }
 
-/// `node` and everything that it refers to or combines.
+/// Returns `node` and all subschemas of `schema` that it reaches through `$ref`, `allOf` and `anyOf`.
 fn alternatives<'a>(schema: &'a Value, node: &'a Value) -> Vec<&'a Value> {
-    let referred = node["$ref"].as_str().map(|it| schema.pointer(&it[1..]).unwrap());
+    // A reference is a `#` followed by a JSON pointer.
+    let referred = node["$ref"].as_str().map(|reference| schema.pointer(&reference[1..]).unwrap());
     let combined = ["allOf", "anyOf"].into_iter().filter_map(|key| node[key].as_array()).flatten();
-    combined.chain(referred).flat_map(|it| alternatives(schema, it)).chain([node]).collect()
+    combined
+        .chain(referred)
+        .flat_map(|subschema| alternatives(schema, subschema))
+        .chain([node])
+        .collect()
 }
 
+/// Returns the keys that `node` allows, or `None` if it is not a closed map.
 fn closed_keys(node: &Value) -> Option<BTreeSet<String>> {
     let keys = node["properties"].as_object().into_iter().flat_map(|it| it.keys().cloned());
     (node["additionalProperties"] == false).then(|| keys.collect())
 }
 
+/// Returns the key set of every closed map in `node`, at any depth.
 fn all_closed_maps(node: &Value) -> BTreeSet<BTreeSet<String>> {
     let members = node.as_object().into_iter().flat_map(|it| it.values());
     members
@@ -42,33 +53,44 @@ fn all_closed_maps(node: &Value) -> BTreeSet<BTreeSet<String>> {
         .collect()
 }
 
+/// Asserts that the schema allows the same keys and choices as the parser, for `field` and all values nested in it.
+/// `nodes` are the parts of the whole `schema` that describe `field`.
 fn compare(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
-    let nodes = Vec::from_iter(nodes.iter().flat_map(|it| alternatives(schema, it)));
-    let notes = &field.expander.notes;
+    let nodes = Vec::from_iter(nodes.iter().flat_map(|node| alternatives(schema, node)));
+    let recorded = &field.expander.notes;
     let path = &field.path;
-    if let Some(keys) = notes.keys.borrow().get(path) {
+
+    if let Some(keys) = recorded.keys.borrow().get(path) {
         assert_eq!(
-            nodes.iter().find_map(|it| closed_keys(it)),
+            nodes.iter().find_map(|node| closed_keys(node)),
             Some(keys.iter().cloned().collect()),
             "{path}"
         );
     }
-    if let Some(words) = notes.choices.borrow().get(path) {
-        let listed =
-            nodes.iter().filter_map(|it| it["enum"].as_array()).flatten().filter_map(Value::as_str);
+    if let Some(words) = recorded.choices.borrow().get(path) {
+        let listed = nodes
+            .iter()
+            .filter_map(|node| node["enum"].as_array())
+            .flatten()
+            .filter_map(Value::as_str);
         assert_eq!(
             BTreeSet::from_iter(listed),
             words.iter().map(String::as_str).collect(),
             "{path}"
         );
     }
+
     if let Yaml::List(items) = &field.yaml {
-        let nodes = Vec::from_iter(nodes.iter().map(|it| &it["items"]));
-        items.iter().for_each(|item| compare(schema, &nodes, item));
+        let nodes = Vec::from_iter(nodes.iter().map(|node| &node["items"]));
+        for item in items {
+            compare(schema, &nodes, item);
+        }
     }
     for (key, value) in field.named().unwrap_or_default() {
-        let nodes =
-            nodes.iter().map(|it| it["properties"].get(key).unwrap_or(&it["additionalProperties"]));
+        // `additionalProperties` describes the values of user-defined keys, such as the names of sinks.
+        let nodes = nodes
+            .iter()
+            .map(|node| node["properties"].get(key).unwrap_or(&node["additionalProperties"]));
         compare(schema, &Vec::from_iter(nodes), value);
     }
 }
@@ -78,11 +100,11 @@ fn the_schema_has_the_parsers_keys_and_choices() {
     let schema: Value = serde_json::from_str(JSON_SCHEMA).unwrap();
     let mut parsed_maps = BTreeSet::new();
     for sample in files(SAMPLES, "yaml") {
-        let expander = Expander::new(&|_| None, &text::read_verbatim, PathBuf::new());
-        let file = yaml::parse(&sample, &expander).unwrap();
+        let context = Expander::new(&|_| None, &text::read_verbatim, PathBuf::new());
+        let file = yaml::parse(&sample, &context).unwrap();
         root::config(&file).unwrap();
         compare(&schema, &[&schema], &file);
-        parsed_maps.extend(expander.notes.keys.take().into_values().map(BTreeSet::from_iter));
+        parsed_maps.extend(context.notes.keys.take().into_values().map(BTreeSet::from_iter));
     }
     assert_eq!(all_closed_maps(&schema), parsed_maps, "the samples must reach every map");
     for metric in AlertMetric::all() {
@@ -94,12 +116,16 @@ fn the_schema_has_the_parsers_keys_and_choices() {
 fn the_schema_accepts_every_example_and_rejects_a_typo() {
     let schema = jsonschema::validator_for(&serde_json::from_str(JSON_SCHEMA).unwrap()).unwrap();
     let validate = |text: &str| {
-        schema.validate(&serde_saphyr::from_str(text).unwrap()).map_err(|it| format!("{it:?}"))
+        schema
+            .validate(&serde_saphyr::from_str(text).unwrap())
+            .map_err(|error| format!("{error:?}"))
     };
+
+    // The examples include every YAML block of the documentation that is a complete configuration.
     let pages = [files("docs", "md"), files(".", "md")].concat();
-    let blocks = pages
-        .iter()
-        .flat_map(|page| page.split("```yaml\n").skip(1).filter_map(|it| it.split("```").next()));
+    let blocks = pages.iter().flat_map(|page| {
+        page.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next())
+    });
     let is_complete = |text: &&str| {
         ["source:", "sinks:"].iter().all(|key| text.lines().any(|line| line.starts_with(key)))
     };
@@ -112,5 +138,6 @@ fn the_schema_accepts_every_example_and_rejects_a_typo() {
     for example in examples.concat() {
         assert_eq!(validate(&example), Ok(()), "{example}");
     }
+
     assert!(validate("source: {postgres: {url: x, slto: a}}").unwrap_err().contains("slto"));
 }
