@@ -1,7 +1,11 @@
-//! Consults the receipts of the published events that are not in their currently routed topics, before those events are called missing.
+//! Consults the receipts of processed events that have no record, before `pgoutbox verify` reports them as missing.
 //!
-//! "Today's topic" is the one that the current routes choose for an event. An event counts as handled only if a receipt names another destination and none names today's. The events are taken in
-//! batches, and the receipts stream past each batch, so memory does not grow with the number of either.
+//! An event's *current topic* is the one that the current routes choose for it. The event was *handled* by an earlier
+//! configuration only if a receipt names another destination, and none names the current topic. A receipt's
+//! *disposition* holds its outcome, sink and destination.
+//!
+//! The events are taken in batches, and the receipts are read page by page for each batch, so memory does not grow with
+//! the number of either.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -24,25 +28,28 @@ use crate::relay::receipt::{Disposition, FinalOutcome, ReceiptKey};
 use crate::sink::RecordOffset;
 use crate::sink::kafka::log::TopicRecord;
 
-/// How many events are looked up together. Each takes about 250 bytes meanwhile.
+/// How many events are looked up together. Each takes about 250 bytes during the lookup.
 const BATCH_EVENTS: usize = 200_000;
 
 /// The receipt by which an event is judged.
 #[derive(Clone, Debug)]
 struct DecidingReceipt {
     disposition: Arc<Disposition>,
+    /// The partition and offset, if Kafka has reported them.
     record: Option<RecordOffset>,
     at: Timestamp,
+    /// Where the receipt says that the event went.
     whereabouts: Whereabouts,
     precedence: ReceiptPrecedence,
 }
 
-/// Which of an event's receipts decides. The first kind goes first, and within a kind the oldest receipt.
+/// Ranks an event's receipts. An earlier variant wins, and among equal variants the oldest receipt does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ReceiptPrecedence {
-    /// No other receipt can excuse the absence of this record.
+    /// The receipt names the current topic. No other receipt can excuse the absence of that record.
     TodaysTopic,
     Elsewhere,
+    /// The event was only printed to standard output.
     Printed,
 }
 
@@ -56,12 +63,12 @@ impl Comparison<'_> {
         on_progress: &mut dyn FnMut(&str, f64),
     ) -> Result<(), Failure> {
         let groups = &self.groups;
-        let count = self.events.gather_absent(|event| groups.table(event.group));
+        let absent_count = self.events.gather_absent(|event| groups.table(event.group));
         let clusters = ConnectedClusters::new(self.config, &self.logs);
-        for start in (0..count).step_by(BATCH_EVENTS) {
+        for start in (0..absent_count).step_by(BATCH_EVENTS) {
             #[expect(clippy::cast_precision_loss, reason = "only shown")]
-            on_progress("reading receipts", start as f64 / count as f64);
-            let batch = start..count.min(start + BATCH_EVENTS);
+            on_progress("reading receipts", start as f64 / absent_count as f64);
+            let batch = start..absent_count.min(start + BATCH_EVENTS);
             let receipts = self.find_receipts(batch, &clusters).await?;
             self.apply_receipts(&receipts).await?;
         }
@@ -69,21 +76,24 @@ impl Comparison<'_> {
         Ok(())
     }
 
+    /// Finds the deciding receipt of each event whose index is in `batch`. The events are already sorted by table.
     async fn find_receipts(
         &self,
         batch: Range<usize>,
         clusters: &ConnectedClusters,
     ) -> Result<DecidingReceipts, Failure> {
         let mut deciding = DecidingReceipts::default();
-        let events: Vec<_> = batch.filter_map(|at| Some((at, self.events.get(at)?))).collect();
+        let events: Vec<_> =
+            batch.filter_map(|index| Some((index, self.events.get(index)?))).collect();
         let table_of = |event: &ComparedEvent| self.groups.table(event.group);
-        for of_table in events.chunk_by(|(_, a), (_, b)| table_of(a) == table_of(b)) {
-            self.scan_receipts(of_table, clusters, &mut deciding).await?;
+        for table_events in events.chunk_by(|(_, a), (_, b)| table_of(a) == table_of(b)) {
+            self.scan_receipts(table_events, clusters, &mut deciding).await?;
         }
         Ok(deciding)
     }
 
-    /// Reads the receipts of one table. `events` are sorted by creation time, and each has its index.
+    /// Scans the receipts of one table, and keeps each event's highest-ranking one in `deciding`. `events` are that
+    /// table's events with their indexes, sorted by creation time.
     async fn scan_receipts(
         &self,
         events: &[(usize, &ComparedEvent)],
@@ -94,9 +104,11 @@ impl Comparison<'_> {
             return Ok(());
         };
         let Some(table) = self.tables.get(self.groups.table(oldest.group)) else { return Ok(()) };
+        // Select the receipts by their events' creation times, regardless of when they were written.
         let created = oldest.created().zip(newest.created());
         let filter = ReceiptFilter { written: (None, None), created };
 
+        // Index the events by the hash of their ID, which is what a receipt stores.
         let mut wanted: HashMap<u64, SmallVec<[(usize, &ComparedEvent); 1]>> = HashMap::default();
         for (index, event) in events {
             wanted.entry(event.receipt.id).or_default().push((*index, *event));
@@ -104,27 +116,36 @@ impl Comparison<'_> {
         let is_wanted = |key: ReceiptKey| wanted.contains_key(&key.id);
         let mut dispositions = HashSet::new();
 
+        // A table that was renamed or recreated has receipts under several names or OIDs, its receipt sources.
         for source in &table.receipt_sources {
             let mut after = None;
             loop {
                 let page = source.batches(self.session, filter, after).await?;
                 let Some((last, _)) = page.last() else { break };
                 after = Some(*last);
+
+                // Receipts are stored in batches. Decode only those that contain a wanted key.
                 let useful =
-                    page.iter().filter(|(_, it)| ReceiptKey::unpack(&it.keys).any(is_wanted));
+                    page.iter().filter(|(_, batch)| ReceiptKey::unpack(&batch.keys).any(is_wanted));
                 for receipt in useful.flat_map(|(_, batch)| batch.receipts()) {
                     for (index, event) in wanted.get(&receipt.key.id).into_iter().flatten() {
-                        let Some((today, _)) = self.partitions.at(event.lane) else { continue };
+                        let Some((current_topic, _)) = self.partitions.at(event.lane) else {
+                            continue;
+                        };
                         if !event.receipt.matches(receipt.key) {
                             continue;
                         }
-                        let whereabouts = clusters.locate(&receipt, today);
+                        let whereabouts = clusters.locate(&receipt, current_topic);
                         let candidate = DecidingReceipt {
                             disposition: intern(&mut dispositions, &receipt.disposition),
                             record: receipt.record,
                             at: receipt.at,
                             whereabouts,
-                            precedence: precedence(whereabouts, today, &receipt.disposition),
+                            precedence: precedence(
+                                whereabouts,
+                                current_topic,
+                                &receipt.disposition,
+                            ),
                         };
                         if deciding.get(index).is_none_or(|known| candidate.precedes(known)) {
                             deciding.insert(*index, candidate);
@@ -136,7 +157,9 @@ impl Comparison<'_> {
         Ok(())
     }
 
+    /// Sets each event's [`Evidence`] from its deciding receipt.
     async fn apply_receipts(&mut self, receipts: &DecidingReceipts) -> Result<(), Failure> {
+        // A receipt with a Kafka offset must be checked against its topic, so collect those by topic.
         let mut expected: HashMap<ComparedTopic, Vec<ExpectedRecord>> = HashMap::default();
         for (&index, receipt) in receipts {
             let evidence = match receipt.whereabouts {
@@ -166,6 +189,7 @@ impl Comparison<'_> {
             self.events.set_evidence(index, evidence);
         }
 
+        // Read the records at those offsets.
         for (topic, records) in expected {
             let Some(logs) = self.logs.get(&topic.sink).cloned() else { continue };
             let headers = self.headers.clone();
@@ -187,33 +211,35 @@ impl Comparison<'_> {
 
     /// Judges an event by what the topic has at the offset in its receipt.
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
-        let is_todays_topic = receipt.precedence == ReceiptPrecedence::TodaysTopic;
+        let is_current_topic = receipt.precedence == ReceiptPrecedence::TodaysTopic;
         let is_cluster_uncertain = matches!(
             receipt.whereabouts,
             Whereabouts::Kafka { cluster: ClusterMatch::Uncertain, .. }
         );
         match state {
             RecordState::Present(_) => self.report_as_handled(receipt, ElsewhereResult::Found),
-            RecordState::Removed if !is_todays_topic => {
+            RecordState::Removed if !is_current_topic => {
                 self.report_as_handled(receipt, ElsewhereResult::Removed)
             }
-            RecordState::Unreadable | RecordState::WithoutId if !is_todays_topic => {
+            RecordState::Unreadable | RecordState::WithoutId if !is_current_topic => {
                 self.report_as_handled(receipt, ElsewhereResult::Unreadable)
             }
             RecordState::WithoutId => Evidence::Inconclusive,
             _ if is_cluster_uncertain => Evidence::UncertainCluster,
-            _ if is_todays_topic => Evidence::LostFromTopic,
+            _ if is_current_topic => Evidence::LostFromTopic,
             _ => Evidence::LostFromEarlierTopic,
         }
     }
 
-    /// Attributes a record with the event's ID to the event. Returns false if the record does not show an earlier route.
+    /// Attributes a record with the event's ID to the event, so that it no longer counts as a record without a row.
+    /// Returns `false` instead if the record does not prove that an earlier route delivered the event.
     fn claim_record(&mut self, index: usize, topic: &ComparedTopic, record: &TopicRecord) -> bool {
-        // `resend` can redirect an event to any topic, also one that the relay never sent.
+        // `resend` can send an event to any topic, even an event that the relay never delivered.
         if is_resent(record) {
             return false;
         }
-        // The comparison has seen such a record, and has given it to a row of another table with the same ID and key.
+        // The record has the topic and key of the current route, so the comparison has already read it. It was matched
+        // with a row of another table that has the same ID and key.
         if record_identity(topic, record) == self.events.get(index).map(|event| event.identity) {
             return false;
         }
@@ -223,7 +249,7 @@ impl Comparison<'_> {
         true
     }
 
-    /// Reports an event that is not missing.
+    /// Counts the event in the report as a dead letter or as handled elsewhere, instead of as missing.
     fn report_as_handled(
         &mut self,
         receipt: &DecidingReceipt,
@@ -246,10 +272,10 @@ impl DecidingReceipt {
 
 fn precedence(
     whereabouts: Whereabouts,
-    today: &ComparedTopic,
+    current_topic: &ComparedTopic,
     disposition: &Disposition,
 ) -> ReceiptPrecedence {
-    if whereabouts.is_in(today, disposition) {
+    if whereabouts.is_in(current_topic, disposition) {
         ReceiptPrecedence::TodaysTopic
     } else if whereabouts == Whereabouts::Printed {
         ReceiptPrecedence::Printed

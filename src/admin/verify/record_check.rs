@@ -1,4 +1,7 @@
-//! Checks whether a topic has records at the offsets that receipts name.
+//! Checks whether a Kafka topic has the expected records at the offsets that receipts name.
+//!
+//! `pgoutbox verify` uses this for events that are not where the current routes would send them, to distinguish a change
+//! of routes from a loss.
 
 use std::collections::HashMap;
 
@@ -12,14 +15,17 @@ use crate::primitives::failure::{Class, Failure};
 use crate::sink::RecordOffset;
 use crate::sink::kafka::log::{PartitionSpan, TopicLogs, TopicRecord, WantedHeaders};
 
+/// A record that should exist according to a receipt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpectedRecord {
     /// The caller's index of the event.
     pub(super) event: usize,
     pub(super) place: RecordOffset,
+    /// The hash of the event's normalized ID, which the record's ID header must match.
     pub(super) id_hash: u32,
 }
 
+/// What the topic has at an expected record's offset.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RecordState<'a> {
     /// The record at the offset has the event's ID.
@@ -37,7 +43,8 @@ pub(super) enum RecordState<'a> {
 /// Expected records by partition and offset. After a topic was recreated, several receipts can name one offset.
 type RecordsByOffset = HashMap<(u32, i64), Vec<ExpectedRecord>>;
 
-/// Calls `on_result` once for each of `expected`. Reads each partition from the first to the last of their offsets.
+/// Calls `on_result` once for each of `expected`, with its event index and state. Each partition is read from the lowest
+/// to the highest expected offset. `headers` names the headers that can hold the event ID.
 pub(super) async fn check_records(
     config: &Config<PostgresConfig>,
     logs: &TopicLogs,
@@ -53,6 +60,7 @@ pub(super) async fn check_records(
         return Ok(());
     }
 
+    // Get each partition's whole range of offsets, without a start time. An offset outside it needs no read.
     let retained = logs.spans(&topic.name, None).await?;
     let mut pending = RecordsByOffset::new();
     for record in expected {
@@ -85,7 +93,7 @@ pub(super) async fn check_records(
     Ok(())
 }
 
-/// Leaves in `pending` only the offsets at which the topic has no record.
+/// Reports and removes the `pending` entries at whose offsets the topic has a record. The others stay in `pending`.
 async fn read_pending(
     logs: &TopicLogs,
     topic: &ComparedTopic,
@@ -113,6 +121,7 @@ async fn read_pending(
     Ok(())
 }
 
+/// Returns, for each partition, the smallest range of offsets that includes all its pending records.
 fn covering_spans(pending: &RecordsByOffset) -> Vec<PartitionSpan> {
     let mut spans = HashMap::new();
     for &(partition, offset) in pending.keys() {

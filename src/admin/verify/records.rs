@@ -1,4 +1,9 @@
-//! The records of a topic, each with the row that it stands for.
+//! Reads a topic for `pgoutbox verify`, and matches its records with the events of the outbox rows.
+//!
+//! A record and its event have the same *identity*, a hash of the sink, topic, key and event ID. A record that matches no
+//! event is looked up in the tables by its ID, and is reported as *unknown* if that finds no row either.
+//!
+//! If the events do not fit in memory, the topic is read in several *passes*, each of which compares some of the keys.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -13,85 +18,119 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::Placed;
 use crate::sink::kafka::log::{PartitionSpan, TopicRecord};
 
-/// By how many milliseconds clocks may differ.
+/// How far a record's timestamp may precede its row's creation time because clocks differ.
 const CLOCKS: i64 = 600_000;
 
-/// Records without a row of that time that are asked about at once.
+/// How many unmatched records to collect before looking up their rows.
 const ASKED: usize = 500;
 
-/// Whether the record has the header that `resend` adds.
+/// The index, among a record's extra headers, of the one that `resend` adds.
+const RESENT_HEADER: usize = 0;
+/// The index of the extra header in which a dead letter names its original topic.
+const ORIGINAL_TOPIC_HEADER: usize = 1;
+
+/// Returns whether the record has the header that `resend` adds.
 pub(super) fn is_resent(record: &TopicRecord) -> bool {
-    record.marks.first().is_some_and(Option::is_some)
+    record.marks.get(RESENT_HEADER).is_some_and(Option::is_some)
 }
 
-/// The identity of the event for which today's routes would write this record. `None` without an ID header.
+/// Returns the identity of the event for which the current routes would write this record, or `None` without an ID header.
 pub(super) fn record_identity(topic: &ComparedTopic, record: &TopicRecord) -> Option<u64> {
     let id = bare_id(record.id.as_deref()?);
     Some(identity(topic.sink, &topic.name, record.key.as_deref(), &id))
 }
 
 impl Comparison<'_> {
+    /// Reads the topic's records of the compared period, and matches each with the events of the current pass.
     pub(super) async fn read_topic(
         &mut self,
         topic: &ComparedTopic,
-        tell: &mut dyn FnMut(&str, f64),
+        on_progress: &mut dyn FnMut(&str, f64),
     ) -> Result<(), Failure> {
         let Some(logs) = self.logs.get(&topic.sink).cloned() else { return Ok(()) };
-        let since = self.wish.since.filter(|_| self.has_row_times);
+
+        // Older records can be skipped only if their timestamps follow the rows' creation times.
+        let since = if self.has_row_times { self.wish.since } else { None };
         let since = since.map(|since| since.as_micros() / 1000 - CLOCKS);
         let spans = logs.spans(&topic.name, since).await?;
         for span in &spans {
-            let lane = self.partitions.lane(topic, span.partition, &logs);
-            self.partitions.begin(lane, span);
+            let partition_index = self.partitions.lane(topic, span.partition, &logs);
+            self.partitions.begin(partition_index, span);
         }
-        let what = format!("reading topic `{}`", topic.name);
+
+        let activity = format!("reading topic `{}`", topic.name);
         let length =
             |span: &PartitionSpan| u64::try_from(span.end - span.start).unwrap_or_default();
-        let all = spans.iter().map(length).sum::<u64>();
-        let mut done = 0;
+        let total_records = spans.iter().map(length).sum::<u64>();
+        let mut records_read = 0;
         let mut records = logs.read(&topic.name, &spans, &self.headers);
         while let Some(batch) = records.recv().await {
             for record in batch? {
-                done += 1;
-                let lane = self.partitions.lane(topic, record.partition, &logs);
-                self.take_record(topic, lane, record);
+                records_read += 1;
+                let partition_index = self.partitions.lane(topic, record.partition, &logs);
+                self.take_record(topic, partition_index, record);
             }
             if self.strange.len() >= ASKED {
                 self.ask_strange().await?;
             }
             #[expect(clippy::cast_precision_loss, reason = "only shown")]
-            tell(&what, done as f64 / all.max(1) as f64);
+            on_progress(&activity, records_read as f64 / total_records.max(1) as f64);
         }
-        self.report.records += if self.is_first { done } else { 0 };
+
+        if self.is_first {
+            self.report.records += records_read;
+        }
         self.ask_strange().await
     }
 
-    fn take_record(&mut self, topic: &ComparedTopic, lane: u32, mut record: TopicRecord) {
+    /// Matches one record with its event, and counts it if it is a duplicate or a resend.
+    fn take_record(
+        &mut self,
+        topic: &ComparedTopic,
+        partition_index: u32,
+        mut record: TopicRecord,
+    ) {
         if let Some(Cow::Owned(id)) = record.id.as_deref().map(bare_id) {
             record.id = Some(id);
         }
-        let [again, target] = [0, 1].map(|mark| record.marks.get(mark).cloned().flatten());
-        let is_again = again.is_some();
-        let time = record.time.unwrap_or_default();
-        let known_as = |topic_name: &str| {
+        let was_resent = is_resent(&record);
+        let original_topic = record.marks.get(ORIGINAL_TOPIC_HEADER).cloned().flatten();
+        let timestamp_ms = record.time.unwrap_or_default();
+        let identity_in = |topic_name: &str| {
             let id = record.id.as_deref()?;
             Some(identity(topic.sink, topic_name, record.key.as_deref(), id))
         };
-        if let Some(target) = target.filter(|target| **target != *topic.name) {
-            return known_as(&target).into_iter().for_each(|it| self.events.give_up(it));
+
+        // A dead letter explains why its event is not in the original topic.
+        if let Some(original_topic) = original_topic
+            && *original_topic != *topic.name
+        {
+            if let Some(identity) = identity_in(&original_topic) {
+                self.events.give_up(identity);
+            }
+            return;
         }
-        if !is_again && self.has_row_times {
-            self.partitions.hear(lane, time);
+
+        // The oldest remaining record shows how far retention has deleted. A resent record's timestamp does not.
+        if !was_resent && self.has_row_times {
+            self.partitions.hear(partition_index, timestamp_ms);
         }
-        let identity = known_as(&topic.name);
-        let met = match identity {
-            Some(identity) => self.events.meet(identity, (lane, record.offset), time, is_again),
+
+        let identity = identity_in(&topic.name);
+        let matched = match identity {
+            Some(identity) => self.events.meet(
+                identity,
+                (partition_index, record.offset),
+                timestamp_ms,
+                was_resent,
+            ),
+            // A record without an ID belongs to no particular pass, so only the first one counts it.
             None if self.is_first => Met::Unknown,
             None => Met::Other,
         };
-        match met {
-            // It may have been sent to another topic than its own.
-            Met::Copy | Met::Unknown if is_again => self.report.resent += 1,
+        match matched {
+            // A resent record need not match an event, because `resend` can redirect it to another topic.
+            Met::Copy | Met::Unknown if was_resent => self.report.resent += 1,
             Met::Copy => self.report.copies.add_record(topic, &record),
             Met::Unknown if self.is_in_time(record.time) => {
                 self.strange.push((topic.clone(), record, identity.unwrap_or_default()));
@@ -100,41 +139,46 @@ impl Comparison<'_> {
         }
     }
 
-    /// Whether the report lists this record as unknown, given that it matches no event under today's routes.
+    /// Returns whether the report counts this record as unknown, given that it matches no event under the current routes.
     pub(super) fn was_counted_as_unknown(
         &self,
         topic: &ComparedTopic,
         record: &TopicRecord,
     ) -> bool {
         let was_read = self.partitions.has(topic) && !self.nameless.contains(&topic.name);
+        // An ordinary record is neither resent nor a dead letter.
         let is_ordinary = record.marks.iter().all(Option::is_none);
         was_read && is_ordinary && self.is_in_time(record.time)
     }
 
-    /// Whether a record of this time has to have a row.
-    fn is_in_time(&self, time: Option<i64>) -> bool {
-        let Some(time) = time.map(|millis| Timestamp::from_micros(millis * 1000)) else {
+    /// Returns whether a record's timestamp is between `--since` and `--until`, and before the command started. Only such
+    /// a record is expected to have a row. A record without a timestamp always is.
+    fn is_in_time(&self, timestamp_ms: Option<i64>) -> bool {
+        let Some(time) = timestamp_ms.map(|millis| Timestamp::from_micros(millis * 1000)) else {
             return true;
         };
         let until = self.wish.until.unwrap_or(self.began).min(self.began);
         self.wish.since.is_none_or(|since| time >= since) && time < until
     }
 
-    /// The row may have been written before its record's time, or moved while the table was read.
+    /// Looks up the rows of the unmatched records by ID, and reports the records without one as unknown. The table scan
+    /// misses a row that was created before the compared period, or that an update moved during the scan.
     async fn ask_strange(&mut self) -> Result<(), Failure> {
-        let strange = std::mem::take(&mut self.strange);
-        let ids = strange.iter().filter_map(|(_, record, _)| record.id.as_deref());
+        let unmatched_records = std::mem::take(&mut self.strange);
+        let ids = unmatched_records.iter().filter_map(|(_, record, _)| record.id.as_deref());
         let ids = ids.map(|id| String::from_utf8_lossy(id).into_owned()).collect();
-        let mut known = HashSet::new();
+        let mut identities_with_row = HashSet::new();
         for table in &self.tables {
             for row in table.with_ids(self.session, &self.notes, &ids).await? {
-                if let Placed::At(place) = self.router.place(&row.event, &Transaction::default()) {
-                    known.insert(identity_of(&place));
+                if let Placed::At(location) = self.router.place(&row.event, &Transaction::default())
+                {
+                    identities_with_row.insert(identity_of(&location));
                 }
             }
         }
-        for (topic, record, identity) in strange {
-            if !known.contains(&identity) {
+
+        for (topic, record, identity) in unmatched_records {
+            if !identities_with_row.contains(&identity) {
                 self.report.unknown.add_record(&topic, &record);
             }
         }

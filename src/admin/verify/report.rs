@@ -1,4 +1,7 @@
-//! What came of a comparison.
+//! Collects the report of `pgoutbox verify`, which compares outbox rows with Kafka records.
+//!
+//! During the comparison, an event is known only by its *identity*, a hash of its sink, topic, key and ID. A final scan
+//! of the tables *resolves* the identities in the report to IDs and keys.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -14,31 +17,35 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::EventPlace;
 use crate::sink::kafka::log::TopicRecord;
 
-/// Examples of each kind that are kept.
+/// The maximum number of examples for each kind of deviation.
 pub const EXAMPLES: usize = 5;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct VerifyReport {
-    /// Those that were read, and how many of their records.
+    /// The topics that were compared.
     pub topics: Vec<String>,
+    /// The number of records that were read from them.
     pub records: u64,
-    /// Events that should be there, and have been looked for.
+    /// The number of events that were found in their topics or are missing.
     pub events: u64,
+    /// Processed events that should have a record, but have none.
     pub missing: Deviation,
     pub missing_causes: MissingCauses,
+    /// Events that an earlier configuration sent to another destination or dropped.
     pub elsewhere: EventsElsewhere,
-    /// Events that came after a later one of their ordering key.
+    /// Events that were delivered after a later event of their ordering key.
     pub out_of_order: Deviation,
-    /// Ordering keys whose last record is a copy of an old event.
+    /// Ordering keys whose last record is a duplicate or resend of an older event.
     pub stale: Deviation,
-    /// Records of events that had one already, but for those that were sent again on purpose.
+    /// Duplicate records, except those that `pgoutbox resend` wrote.
     pub copies: Deviation,
+    /// The number of additional records that `pgoutbox resend` wrote.
     pub resent: u64,
     /// Records without a row.
     pub unknown: Deviation,
     /// Events that are not in their topics, and need not be.
     pub absent: AbsentEvents,
-    /// Events for sinks that cannot be read back, by the sinks' names.
+    /// The number of events for each sink that cannot be read back, by sink name.
     pub not_read: BTreeMap<String, u64>,
     /// What could not be compared, and why.
     pub notes: Vec<String>,
@@ -50,7 +57,7 @@ pub struct VerifyReport {
 /// What the receipts say about the missing events. A few of them may have none of these causes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct MissingCauses {
-    /// Today's cluster acknowledged them for today's topic.
+    /// The configured cluster acknowledged them for the topic that the current routes choose.
     pub lost_from_topic: u64,
     /// They were delivered to another topic, which does not have them either.
     pub lost_from_earlier_topic: u64,
@@ -63,30 +70,34 @@ pub struct MissingCauses {
     pub no_receipt: u64,
 }
 
+/// Counts the events that have no record for a legitimate reason.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct AbsentEvents {
-    /// On their way.
+    /// The relay has not processed them yet.
     pub waiting: u64,
     pub parked: u64,
-    /// Skipped by an operator, or refused for good.
+    /// An operator has skipped them, or they are dead letters.
     pub given_up: u64,
-    /// Written before the relay was there.
+    /// Their rows existed before the relay was set up.
     pub earlier: u64,
-    /// Deleted from the topic by its retention, or compacted.
+    /// The topic's retention may have deleted them.
     pub deleted: u64,
+    /// Compaction may have removed them.
     pub compacted: u64,
-    /// Dropped by a route.
+    /// A route drops them, or they are processed and cannot be routed.
     pub dropped: u64,
 }
 
+/// All occurrences of one kind of mismatch between the tables and the topics.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Deviation {
     pub count: u64,
-    /// The oldest few.
+    /// The oldest occurrences, oldest first.
     pub examples: Vec<VerifyExample>,
-    /// The `resend` commands that repair it.
+    /// The `resend` commands that repair the affected events.
     #[serde(skip)]
     pub fixes: Vec<String>,
+    /// The affected events, from which `fixes` is built.
     #[serde(skip)]
     scope: ResendScope,
 }
@@ -97,22 +108,22 @@ pub struct VerifyExample {
     pub key: Option<String>,
     pub topic: String,
     pub partition: u32,
-    /// `None` for an event that is not there.
+    /// The record's offset, or `None` for a missing event.
     pub offset: Option<i64>,
-    /// The record's, or else when the row was written.
+    /// The record's timestamp or, for a missing event, its row's creation time.
     pub time: Option<Timestamp>,
-    /// For what is only known by that as yet.
+    /// The event's identity, by which `id` and `key` are filled in later.
     #[serde(skip)]
     pub(super) identity: u64,
 }
 
 impl VerifyReport {
-    /// Whether everything is where it should be.
+    /// Returns whether no event is missing or out of order, and no key is stale.
     pub fn is_good(&self) -> bool {
         self.missing.count + self.out_of_order.count + self.stale.count == 0
     }
 
-    /// The identities of the events that the report must name.
+    /// Returns the identities of the events whose IDs the report needs, for its examples and fixes.
     pub(super) fn unnamed(&mut self) -> HashSet<u64> {
         let mut identities = HashSet::new();
         for deviation in self.failures() {
@@ -123,22 +134,23 @@ impl VerifyReport {
     }
 
     /// Fills in the ID and key of the events with this identity.
-    pub(super) fn name(&mut self, identity: u64, place: &EventPlace) {
+    pub(super) fn name(&mut self, identity: u64, location: &EventPlace) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         for deviation in self.failures() {
             for example in deviation.examples.iter_mut().filter(|it| it.identity == identity) {
-                example.id = Some(text(&place.id));
-                example.key = place.key.as_deref().map(text);
+                example.id = Some(text(&location.id));
+                example.key = location.key.as_deref().map(text);
             }
             for listed in deviation.scope.listed.iter_mut().filter(|it| it.identity == identity) {
-                listed.id = Some(text(&place.id));
+                listed.id = Some(text(&location.id));
             }
         }
     }
 
     /// Takes back a record that was counted as unknown because it has an earlier route's topic or key.
     pub(super) fn retract_unknown(&mut self, topic: &ComparedTopic, record: &TopicRecord) {
-        // The count changes only at the end, because a later pass may be the one that counts this record.
+        // The count is corrected only in `finish`. A large comparison reads the topics in several passes, and a later
+        // pass may be the one that counts this record.
         self.retracted_unknown += 1;
         self.unknown.examples.retain(|example| {
             example.topic != *topic.name
@@ -147,7 +159,7 @@ impl VerifyReport {
         });
     }
 
-    /// Completes the report once its events are named. `tables` are the names of the compared tables.
+    /// Completes the report once its identities are resolved. `tables` are the names of the compared tables.
     pub(super) fn finish(&mut self, groups: &EventGroups, tables: &[String]) {
         self.unknown.count = self.unknown.count.saturating_sub(self.retracted_unknown);
         if self.unknown.count == 0 {
@@ -159,18 +171,21 @@ impl VerifyReport {
         }
     }
 
-    /// The kinds of deviation that fail the command.
+    /// Returns the kinds of deviation that fail the command.
     fn failures(&mut self) -> [&mut Deviation; 3] {
         [&mut self.missing, &mut self.out_of_order, &mut self.stale]
     }
 }
 
 impl Deviation {
-    /// Counts one; the oldest are kept as examples.
+    /// Counts one occurrence, and keeps it as an example if it is among the oldest.
     pub(super) fn add(&mut self, time: Option<Timestamp>, example: impl FnOnce() -> VerifyExample) {
         self.count += 1;
-        let newest = self.examples.last().filter(|_| self.examples.len() == EXAMPLES);
-        if newest.is_none_or(|newest| time < newest.time) {
+
+        // An unknown time sorts before all others.
+        let is_among_oldest = self.examples.len() < EXAMPLES
+            || self.examples.last().is_some_and(|newest| time < newest.time);
+        if is_among_oldest {
             self.examples.truncate(EXAMPLES - 1);
             self.examples.push(VerifyExample { time, ..example() });
             self.examples.sort_by_key(|example| example.time);
@@ -189,46 +204,58 @@ impl Deviation {
             ..VerifyExample::default()
         });
     }
+
+    /// Counts an event, and includes it in the fixes. `offset` is that of the offending record, if there is one.
+    fn add_event(
+        &mut self,
+        event: &ComparedEvent,
+        offset: Option<i64>,
+        partitions: &PartitionTable,
+    ) {
+        self.scope.add(event);
+        let time = if event.has_record() {
+            Some(Timestamp::from_micros(event.recorded * 1000))
+        } else {
+            event.created()
+        };
+        self.add(time, || {
+            let location = partitions.at(event.lane);
+            VerifyExample {
+                topic: location.map(|(topic, _)| topic.name.to_string()).unwrap_or_default(),
+                partition: location.map(|(_, partition)| *partition).unwrap_or_default(),
+                offset,
+                identity: event.identity,
+                ..VerifyExample::default()
+            }
+        });
+    }
 }
 
 impl VerifyReport {
+    /// Counts an event under its verdict.
     pub(super) fn take(
         &mut self,
         event: &ComparedEvent,
         verdict: Verdict,
         partitions: &PartitionTable,
     ) {
-        let deviation = match verdict {
-            Verdict::Absent(doing) => return self.absent.add(doing, 1),
-            Verdict::Deleted => return self.absent.deleted += 1,
-            Verdict::Compacted => return self.absent.compacted += 1,
-            Verdict::Found => return self.events += 1,
-            Verdict::Stale => &mut self.stale,
+        match verdict {
+            Verdict::Absent(status) => self.absent.add(status, 1),
+            Verdict::Deleted => self.absent.deleted += 1,
+            Verdict::Compacted => self.absent.compacted += 1,
+            Verdict::Found => self.events += 1,
+            // A stale event also has another verdict, which has counted it in `events`.
+            Verdict::Stale => self.stale.add_event(event, Some(event.last), partitions),
             Verdict::Missing => {
                 self.missing_causes.add(event.evidence);
-                &mut self.missing
+                self.events += 1;
+                self.missing.add_event(event, None, partitions);
             }
-            Verdict::OutOfOrder => &mut self.out_of_order,
-        };
-        self.events += u64::from(verdict != Verdict::Stale);
-        let offset = match verdict {
-            Verdict::Missing => None,
-            Verdict::Stale => Some(event.last),
-            _ => Some(event.first),
-        };
-        deviation.scope.add(event);
-        let micros = if event.first < 0 { event.written } else { event.recorded * 1000 };
-        let time = (micros != i64::MIN).then(|| Timestamp::from_micros(micros));
-        deviation.add(time, || {
-            let at = partitions.at(event.lane);
-            VerifyExample {
-                topic: at.map(|(topic, _)| topic.name.to_string()).unwrap_or_default(),
-                partition: at.map(|(_, partition)| *partition).unwrap_or_default(),
-                offset,
-                identity: event.identity,
-                ..VerifyExample::default()
+            Verdict::OutOfOrder => {
+                self.events += 1;
+                self.out_of_order.add_event(event, Some(event.first), partitions);
             }
-        });
+        }
     }
 }
 
@@ -247,13 +274,15 @@ impl MissingCauses {
 }
 
 impl AbsentEvents {
-    pub(super) fn add(&mut self, doing: Doing, count: u64) {
-        *match doing {
+    pub(super) fn add(&mut self, status: Doing, count: u64) {
+        let counter = match status {
+            // A processed row is passed here only if it cannot be routed.
             Doing::Published => &mut self.dropped,
             Doing::Earlier => &mut self.earlier,
             Doing::Waiting => &mut self.waiting,
             Doing::Parked => &mut self.parked,
             Doing::GivenUp => &mut self.given_up,
-        } += count;
+        };
+        *counter += count;
     }
 }

@@ -1,5 +1,7 @@
-//! Builds the `pgoutbox resend` commands that repair one kind of deviation. They cover every affected event, and as few
-//! others as the command's filters allow.
+//! Builds the `pgoutbox resend` commands that `pgoutbox verify` suggests for missing, stale or out-of-order events.
+//!
+//! The commands cover every affected event, and as few others as the filters of `resend` allow. A few events are selected
+//! by their IDs. More are selected by creation time and *group*, which is a numbered pair of table and aggregate type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,7 @@ use crate::primitives::timestamp::Timestamp;
 /// Up to this many events are selected by their IDs.
 const MAX_IDS: usize = 50;
 
-/// The most commands for one kind of deviation. Beyond that, a single wider command covers all events.
+/// The maximum number of commands for one [`ResendScope`]. Beyond that, a single wider command covers all events.
 const MAX_COMMANDS: usize = 5;
 
 /// The events to resend.
@@ -20,19 +22,21 @@ pub(super) struct ResendScope {
     count: usize,
     /// All the events, or none if there are more than [`MAX_IDS`].
     pub(super) listed: Vec<ListedEvent>,
-    /// By the number of the events' group.
+    /// The period in which each group's events were created, by group number.
     periods: BTreeMap<u32, CreationPeriod>,
 }
 
+/// An event that is selected by its ID.
 #[derive(Clone, Debug)]
 pub(super) struct ListedEvent {
+    /// The hash by which `verify` knows the event, since it does not keep IDs in memory.
     pub(super) identity: u64,
     group: u32,
-    /// `None` until the second scan of the tables has found the row.
+    /// The event's ID. It is `None` until the final scan of the tables has found the row with this identity.
     pub(super) id: Option<String>,
 }
 
-/// The creation times of some rows.
+/// The range of the creation times of some rows, including both ends.
 #[derive(Clone, Copy, Debug)]
 enum CreationPeriod {
     Between {
@@ -63,15 +67,15 @@ impl ResendScope {
             self.listed.clear();
         }
 
-        let own = match event.created() {
+        let event_period = match event.created() {
             Some(time) => CreationPeriod::Between { oldest: time, newest: time },
             None => CreationPeriod::Unknown,
         };
-        let period = self.periods.entry(event.group).or_insert(own);
-        *period = period.union(own);
+        let period = self.periods.entry(event.group).or_insert(event_period);
+        *period = period.union(event_period);
     }
 
-    /// `tables` are the names of the compared tables.
+    /// Returns the commands that resend the events. `tables` are the names of the compared tables, by index.
     pub(super) fn commands(&self, groups: &EventGroups, tables: &[String]) -> Vec<String> {
         // A relay with one table needs no `--table`.
         let table_of = |group: u32| match tables {
@@ -90,10 +94,14 @@ impl ResendScope {
         if self.periods.len() <= MAX_COMMANDS {
             return selections.map(|it| it.command()).collect();
         }
-        selections.reduce(GroupSelection::union).iter().map(GroupSelection::command).collect()
+        match selections.reduce(GroupSelection::union) {
+            Some(combined) => vec![combined.command()],
+            None => Vec::new(),
+        }
     }
 
-    /// One command per table, because tables can share IDs. `None` unless every ID is known.
+    /// Returns commands that list the IDs, one per table because tables can share IDs, or `None` unless every ID is known.
+    /// `table_of` gives a group's `--table` argument, if it needs one.
     fn commands_by_id<'a>(&self, table_of: impl Fn(u32) -> Option<&'a str>) -> Option<Vec<String>> {
         if self.listed.len() < self.count {
             return None;
@@ -103,6 +111,7 @@ impl ResendScope {
             ids_by_table.entry(table_of(event.group)).or_default().insert(event.id.as_deref()?);
         }
         if ids_by_table.len() > MAX_COMMANDS {
+            // There are too many tables, so use one command without `--table`.
             let all_ids = ids_by_table.into_values().flatten().collect();
             ids_by_table = BTreeMap::from([(None, all_ids)]);
         }
@@ -129,7 +138,7 @@ impl CreationPeriod {
 }
 
 impl GroupSelection<'_> {
-    /// Keeps the filters that both have in common.
+    /// Returns a selection that covers both: it keeps only their common filters, and spans both periods.
     fn union(self, other: Self) -> Self {
         Self {
             table: self.table.filter(|it| Some(*it) == other.table),

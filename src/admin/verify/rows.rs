@@ -1,4 +1,6 @@
-//! The rows of the outbox tables, with what the relay says of them.
+//! Reads the outbox rows for `pgoutbox verify`, each with its status according to the relay's stored state.
+//!
+//! It selects only the columns that date an event or determine its topic, key, partition and ID.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -30,45 +32,55 @@ const LIMITS: ScanLimits = ScanLimits {
     max_blocks: 1 << 16,
 };
 
+// These are the positions of the computed expressions in a query's result.
+const STATUS_INDEX: usize = 0;
+const INSERT_ORDER_INDEX: usize = 1;
+const NULL_PAYLOAD_INDEX: usize = 2;
+const BEFORE_SETUP_INDEX: usize = 3;
+
 /// How many expressions a query selects before the table's own columns.
 const COMPUTED_VALUES: usize = 4;
 
-/// What `pgoutbox.relay` and `pgoutbox.parked` say.
+/// The contents of `pgoutbox.relay` and `pgoutbox.parked` at the start of the comparison.
 #[derive(Debug)]
 pub(super) struct RelayNotes {
-    /// One per shard.
+    /// The stored state and the table descriptions of each selected shard.
     views: Vec<View>,
-    /// By schema, table and id.
+    /// The status of each event in `pgoutbox.parked`, by schema, table and event ID.
     kept: HashMap<(String, String, String), Doing>,
 }
 
-/// A table, and how its rows are asked for.
+/// An outbox table, and the query that reads its rows.
 #[derive(Debug)]
 pub(super) struct ComparedTable {
     table: Arc<Table>,
-    /// Whether it is known in which order the rows were inserted.
+    /// Whether a column shows the order in which the rows were inserted.
     pub(super) has_order: bool,
-    /// Whether it is known when they were.
+    /// Whether a column holds each row's creation time.
     pub(super) has_time: bool,
-    /// The columns that are read, by their indexes.
+    /// The indexes, in the table's shape, of the columns that are read.
     columns: Vec<usize>,
+    /// The computed expressions, followed by `columns`.
     values: Vec<Expression>,
+    /// Selects the rows that are events of this relay and were created in the compared period.
     condition: Condition,
-    /// Whether rows are found by their ids without reading all.
+    /// Whether the ID column has an index, so that a lookup by ID needs no table scan.
     has_id_index: bool,
-    /// Where its receipts are stored. Empty if the role cannot read them.
+    /// The names and OIDs under which the table's receipts are stored. Empty if the database role cannot read them.
     pub(super) receipt_sources: Vec<ReceiptSource>,
 }
 
 #[derive(Debug)]
 pub(super) struct ComparedRow {
+    /// The row as an event. The columns that were not read are NULL.
     pub(super) event: OutboxEvent,
     pub(super) doing: Doing,
+    /// The value of the column that records the insert order, or else the creation time, or else 0.
     pub(super) place: i64,
-    /// In microseconds.
+    /// The row's creation time since the Unix epoch, if it has one.
     pub(super) written: Option<i64>,
     pub(super) is_blank: bool,
-    /// What the row alone says, in case the event has neither a record nor a receipt.
+    /// Whether the row seems to predate the relay's setup. It is used if the event has neither a record nor a receipt.
     pub(super) evidence: Evidence,
 }
 
@@ -77,10 +89,10 @@ impl RelayNotes {
         session: &SqlSession,
         config: &Config<PostgresConfig>,
     ) -> Result<Self, Failure> {
-        let mut notes = Self { views: Vec::new(), kept: HashMap::new() };
+        let mut relay_state = Self { views: Vec::new(), kept: HashMap::new() };
         for shard in config.selected_shards() {
             let slot = shard.source.slot.as_deref().unwrap_or_default();
-            notes.views.push(View::read(session, &shard.source).await?.ok_or_else(|| {
+            relay_state.views.push(View::read(session, &shard.source).await?.ok_or_else(|| {
                 let message = format!(
                     "`pgoutbox.relay` has no published position for the relay with slot `{slot}`"
                 );
@@ -89,62 +101,82 @@ impl RelayNotes {
                      events"
                 ))
             })?);
-            let doing = |is_given_up| if is_given_up { Doing::GivenUp } else { Doing::Parked };
-            let kept = parked::kept(session, slot).await?.into_iter();
-            notes.kept.extend(
-                kept.map(|it| ((it.table_schema, it.table_name, it.id), doing(it.is_given_up))),
-            );
+
+            for event in parked::kept(session, slot).await? {
+                let status = if event.is_given_up { Doing::GivenUp } else { Doing::Parked };
+                relay_state.kept.insert((event.table_schema, event.table_name, event.id), status);
+            }
         }
-        Ok(notes)
+        Ok(relay_state)
     }
 
-    /// SQL for the rows of `table` that are events, and for what has become of each.
+    /// Returns two SQL expressions for a row of `table`: whether it is an event of a selected shard, and its status.
+    /// The status is `'w'` (waiting) if the row is unprocessed, `'e'` (earlier) if it predates the relay, and NULL if it
+    /// is processed.
     fn events_and_fate(&self, table: &Table) -> (String, String) {
-        let of_shard = |View { stored, state, .. }: &View| {
-            let origin = stored.row.published_from.as_ref().filter(|_| stored.is_trusted);
-            let origin = origin.map(|it| Progress {
-                horizon: if table.xid.is_some() { it.xmin() } else { it.xmax },
-                ..Progress::polled(it.clone())
-            });
-            let earlier =
-                origin.map_or("false".to_owned(), |it| format!("NOT {}", it.unpublished(table)));
-            let waits = state.unsent(table);
-            let events = state.events(table);
-            let doing = match state.mark(table) {
-                Some(_) => format!("CASE WHEN {waits} THEN 'w' WHEN {earlier} THEN 'e' END"),
-                None => format!("CASE WHEN {earlier} THEN 'e' WHEN {waits} THEN 'w' END"),
+        let sql_for_shard = |View { stored, state, .. }: &View| {
+            // The rows that are visible in the relay's first snapshot predate it. That snapshot means nothing if the
+            // state was restored from a dump.
+            let predates_relay = match &stored.row.published_from {
+                Some(snapshot) if stored.is_trusted => {
+                    let progress_at_setup = Progress {
+                        horizon: if table.xid.is_some() { snapshot.xmin() } else { snapshot.xmax },
+                        ..Progress::polled(snapshot.clone())
+                    };
+                    format!("NOT {}", progress_at_setup.unpublished(table))
+                }
+                _ => "false".to_owned(),
             };
-            let case = format!("WHEN {events} THEN {doing}");
-            (events, case)
+            let is_unprocessed = state.unsent(table);
+            let is_event = state.events(table);
+            // With a status column, an unmarked row is still to be sent even if it predates the relay.
+            let status_sql = match state.mark(table) {
+                Some(_) => format!(
+                    "CASE WHEN {is_unprocessed} THEN 'w' WHEN {predates_relay} THEN 'e' END"
+                ),
+                None => format!(
+                    "CASE WHEN {predates_relay} THEN 'e' WHEN {is_unprocessed} THEN 'w' END"
+                ),
+            };
+            let case = format!("WHEN {is_event} THEN {status_sql}");
+            (is_event, case)
         };
-        let (events, cases): (Vec<_>, Vec<_>) = self.views.iter().map(of_shard).unzip();
+        let (events, cases): (Vec<_>, Vec<_>) = self.views.iter().map(sql_for_shard).unzip();
         (Condition::any(events).to_string(), format!("CASE {} END", cases.join(" ")))
     }
 }
 
 impl ComparedTable {
-    /// All outbox tables; of their rows, those that were written in this time.
+    /// Prepares the query of every outbox table, for the rows that were created from `since` and before `until`.
     pub(super) async fn all(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
         router: &Router,
-        notes: &RelayNotes,
+        relay_state: &RelayNotes,
         (since, until): (Option<Timestamp>, Option<Timestamp>),
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Vec::new();
-        let Some(view) = notes.views.first() else { return Ok(tables) };
+        let Some(view) = relay_state.views.first() else { return Ok(tables) };
         let receipts = receipt_sources(session, config).await?;
         for table in view.catalog.readable(&config.source)? {
-            let (are_events, doing) = notes.events_and_fate(&table);
+            let (is_event_sql, status_sql) = relay_state.events_and_fate(&table);
             let has_id_index = match id_column(&table) {
                 Some((id, _)) => table.has_index(session, &id).await?,
                 None => false,
             };
-            let setup = setup::expression(session, view, &table, receipts.as_deref()).await?;
+            let before_setup_sql =
+                setup::expression(session, view, &table, receipts.as_deref()).await?;
             let all_sources = receipts.as_deref().unwrap_or_default();
             let receipt_sources = ReceiptSource::of_table(all_sources, &table, &view.state);
-            let compared =
-                Self::new(table, &are_events, router, &doing, &setup, has_id_index, [since, until]);
+            let compared = Self::new(
+                table,
+                &is_event_sql,
+                router,
+                &status_sql,
+                &before_setup_sql,
+                has_id_index,
+                [since, until],
+            );
             tables.push(Self { receipt_sources, ..compared });
         }
         Ok(tables)
@@ -152,52 +184,60 @@ impl ComparedTable {
 
     fn new(
         table: Arc<Table>,
-        are_events: &str,
+        is_event_sql: &str,
         router: &Router,
-        doing: &str,
-        setup: &str,
+        status_sql: &str,
+        before_setup_sql: &str,
         has_id_index: bool,
         [since, until]: [Option<Timestamp>; 2],
     ) -> Self {
         let shape = &table.shape;
         let order = &table.order;
-        let name = |index: usize| {
+        let quoted_column = |index: usize| {
             escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
         };
-        let needed = router.placing_columns(shape);
+
+        let routing_columns = router.placing_columns(shape);
         let is_needed = |index: &usize| {
             let column = shape.columns.get(*index);
             shape.created_at == Some(*index)
                 || shape.receipt_time == Some(*index)
-                || column.is_some_and(|column| needed.contains(&column.name))
+                || column.is_some_and(|column| routing_columns.contains(&column.name))
         };
         let columns: Vec<usize> = (0..shape.columns.len()).filter(is_needed).collect();
+
         let order_sql =
             order.as_deref().map(|order| format!("{}::bigint", escape_identifier(order)));
-        let is_blank = match shape.role(Role::Payload) {
-            RoleSource::Column(payload) => format!("{} IS NULL", name(*payload)),
+        let null_payload_sql = match shape.role(Role::Payload) {
+            RoleSource::Column(payload) => format!("{} IS NULL", quoted_column(*payload)),
             _ => "false".to_owned(),
         };
-        let others: [String; COMPUTED_VALUES] =
-            [doing.to_owned(), order_sql.unwrap_or("NULL".to_owned()), is_blank, setup.to_owned()];
-        let values = others.into_iter().chain(columns.iter().map(|it| name(*it)));
+        let computed: [String; COMPUTED_VALUES] = [
+            status_sql.to_owned(),
+            order_sql.unwrap_or("NULL".to_owned()),
+            null_payload_sql,
+            before_setup_sql.to_owned(),
+        ];
+        let values = computed.into_iter().chain(columns.iter().map(|it| quoted_column(*it)));
         let values = values.map(Expression::from_sql).collect();
-        let time = shape.created_at.map(name);
+
+        let time_column = shape.created_at.map(quoted_column);
         let bound = |moment: Option<Timestamp>, comparison: &str| {
-            let time = time.as_ref()?;
+            let time_column = time_column.as_ref()?;
             let moment = moment?;
             Some(Condition::from_sql(format!(
-                "{time} {comparison} {}",
+                "{time_column} {comparison} {}",
                 literal(&moment.to_string())
             )))
         };
         let bounds = [bound(since, ">="), bound(until, "<")];
+
         Self {
-            has_order: order.is_some() || time.is_some(),
-            has_time: time.is_some(),
+            has_order: order.is_some() || time_column.is_some(),
+            has_time: time_column.is_some(),
             columns,
             values,
-            condition: Condition::from_sql(are_events)
+            condition: Condition::from_sql(is_event_sql)
                 .and(&Condition::all(bounds.into_iter().flatten())),
             has_id_index,
             receipt_sources: Vec::new(),
@@ -209,76 +249,91 @@ impl ComparedTable {
         self.table.name.to_string()
     }
 
-    /// Gives all rows that were there when it began, in any order, until `take` has enough. `tell` hears which part of the
-    /// table is read.
+    /// Passes the rows that existed when the scan began to `on_row`, in any order, until that returns `false`.
+    /// `on_progress` receives the fraction of the table that has been read.
     pub(super) async fn each(
         &self,
         session: &SqlSession,
-        notes: &RelayNotes,
-        tell: &mut dyn FnMut(f64),
-        mut take: impl FnMut(ComparedRow) -> Result<bool, Failure>,
+        relay_state: &RelayNotes,
+        on_progress: &mut dyn FnMut(f64),
+        mut on_row: impl FnMut(ComparedRow) -> Result<bool, Failure>,
     ) -> Result<(), Failure> {
         let files = TableFile::all(session, &self.table, self.table.oid).await?;
         let mut scan = BlockScan::new(&self.table, files, self.condition.clone(), LIMITS);
         let mut wants_more = true;
         while wants_more && !scan.is_done() {
-            let row = |row: &SimpleQueryRow| {
-                wants_more = wants_more && take(self.row(row, notes))?;
+            let on_result_row = |row: &SimpleQueryRow| {
+                if wants_more {
+                    wants_more = on_row(self.row(row, relay_state))?;
+                }
                 Ok(())
             };
-            scan.read(session, &self.values, row).await?;
+            scan.read(session, &self.values, on_result_row).await?;
             scan.advance(session).await?;
-            tell(scan.fraction_done());
+            on_progress(scan.fraction_done());
         }
         Ok(())
     }
 
-    fn row(&self, row: &SimpleQueryRow, notes: &RelayNotes) -> ComparedRow {
+    fn row(&self, row: &SimpleQueryRow, relay_state: &RelayNotes) -> ComparedRow {
         let shape = &self.table.shape;
         let mut values = vec![Value::Null; shape.columns.len()];
-        for (at, column) in self.columns.iter().enumerate() {
+        for (position, column) in self.columns.iter().enumerate() {
             if let (Some(text), Some(value)) =
-                (row.get(at + COMPUTED_VALUES), values.get_mut(*column))
+                (row.get(position + COMPUTED_VALUES), values.get_mut(*column))
             {
                 *value = Value::Text(text.as_bytes());
             }
         }
         let event = OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) };
-        let written = event.created_at_micros();
-        let id = || String::from_utf8_lossy(event.text(Role::Id).unwrap_or_default()).into_owned();
-        let kept = || notes.kept.get(&(shape.schema.clone(), shape.table.clone(), id()));
-        let kept = if notes.kept.is_empty() { None } else { kept().copied() };
-        let doing = match (kept, row.get(0)) {
-            (Some(doing), _) => doing,
+        let created_micros = event.created_at_micros();
+
+        // An entry in `pgoutbox.parked` overrides the status from `event_and_status_sql`.
+        let parked_status = if relay_state.kept.is_empty() {
+            None
+        } else {
+            let id = String::from_utf8_lossy(event.text(Role::Id).unwrap_or_default()).into_owned();
+            relay_state.kept.get(&(shape.schema.clone(), shape.table.clone(), id)).copied()
+        };
+        let status = match (parked_status, row.get(STATUS_INDEX)) {
+            (Some(status), _) => status,
             (_, Some("w")) => Doing::Waiting,
             (_, Some(_)) => Doing::Earlier,
             (_, None) => Doing::Published,
         };
-        let place = row.get(1).and_then(|place| place.parse().ok()).or(written);
+
+        let insert_order =
+            row.get(INSERT_ORDER_INDEX).and_then(|text| text.parse().ok()).or(created_micros);
         ComparedRow {
-            doing,
-            place: place.unwrap_or_default(),
-            written,
-            is_blank: row.get(2) == Some("t"),
-            evidence: setup::evidence(row.get(3)),
+            doing: status,
+            place: insert_order.unwrap_or_default(),
+            written: created_micros,
+            is_blank: row.get(NULL_PAYLOAD_INDEX) == Some("t"),
+            evidence: setup::evidence(row.get(BEFORE_SETUP_INDEX)),
             event,
         }
     }
 
-    /// The rows with these ids, whenever they were written; none where that would mean to read the whole table.
+    /// Returns the rows with these IDs, whenever they were created. Returns none if the ID column has no index, because
+    /// that would take a scan of the whole table.
     pub(super) async fn with_ids(
         &self,
         session: &SqlSession,
-        notes: &RelayNotes,
+        relay_state: &RelayNotes,
         ids: &HashSet<String>,
     ) -> Result<Vec<ComparedRow>, Failure> {
-        let Some((id, kind)) = id_column(&self.table).filter(|_| self.has_id_index) else {
+        if !self.has_id_index {
+            return Ok(Vec::new());
+        }
+        let Some((id, type_oid)) = id_column(&self.table) else {
             return Ok(Vec::new());
         };
-        let ids: Vec<_> = ids.iter().filter(|id| is_of(kind, id)).map(|id| literal(id)).collect();
+        let ids: Vec<_> =
+            ids.iter().filter(|id| is_of(type_oid, id)).map(|id| literal(id)).collect();
         if ids.is_empty() {
             return Ok(Vec::new());
         }
+
         let name = &self.table.name;
         let values = Expression::list(&self.values);
         let ids = ids.join(", ");
@@ -287,23 +342,24 @@ impl ComparedTable {
         let found = session
             .texts(&format!("looking up event IDs in `{name}`"), Limits::LOOKUP, &sql)
             .await?;
-        Ok(found.iter().map(|row| self.row(row, notes)).collect())
+        Ok(found.iter().map(|row| self.row(row, relay_state)).collect())
     }
 }
 
-/// The tables for which the relay has receipts. `None` if the database has no receipts, or the role cannot read them.
+/// Returns the tables for which the relay has receipts. Returns `None` if the database has no receipts, or the current
+/// database role cannot read them.
 async fn receipt_sources(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Option<Vec<ReceiptSource>>, Failure> {
-    let Some(relay) = &config.source.sharding.set else { return Ok(None) };
+    let Some(relay_or_set_name) = &config.source.sharding.set else { return Ok(None) };
     if !ReceiptAccess::read(session, None).await?.may_read() {
         return Ok(None);
     }
-    ReceiptSource::all(session, relay).await.map(Some)
+    ReceiptSource::all(session, relay_or_set_name).await.map(Some)
 }
 
-/// The column with the id, and its type.
+/// Returns the name and the type OID of the column that holds the event ID, if a column does.
 pub(super) fn id_column(table: &Table) -> Option<(String, u32)> {
     match table.shape.role(Role::Id) {
         RoleSource::Column(index) => {
@@ -313,14 +369,16 @@ pub(super) fn id_column(table: &Table) -> Option<(String, u32)> {
     }
 }
 
-/// Whether a text from a topic can be a value of this type, so that the server does not refuse the question.
+/// Returns whether `text`, which comes from a record, is sure to be valid input for this type. Invalid input would make
+/// the server reject the whole query.
 pub(super) fn is_of(type_oid: u32, text: &str) -> bool {
+    // A UUID has the form xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx.
     let is_uuid = || {
-        let is_right = |(at, byte): (usize, u8)| match at {
+        let is_valid_byte = |(index, byte): (usize, u8)| match index {
             8 | 13 | 18 | 23 => byte == b'-',
             _ => byte.is_ascii_hexdigit(),
         };
-        text.len() == 36 && text.bytes().enumerate().all(is_right)
+        text.len() == 36 && text.bytes().enumerate().all(is_valid_byte)
     };
     match type_oid {
         types::UUID => is_uuid(),

@@ -1,4 +1,6 @@
-//! Reads whole outbox rows in pages of bounded size, without the relay's state.
+//! Reads whole outbox rows for `pgoutbox verify --migration`, in pages of bounded size.
+//!
+//! It does not use the relay's stored state, so it works before the relay is set up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +19,10 @@ use crate::routing::Router;
 
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Rows per table that are read to learn its topics.
+/// The number of rows per table that are read to learn which topics its events go to.
 const SAMPLED_ROWS: usize = 1000;
 
-/// A longer header is not taken for an event ID, so that it is never printed.
+/// A longer header value is not accepted as an event ID, so that it is never printed.
 const MAX_ID: usize = 255;
 
 pub(super) struct OutboxTables<'a> {
@@ -30,7 +32,7 @@ pub(super) struct OutboxTables<'a> {
 }
 
 impl<'a> OutboxTables<'a> {
-    /// Fails if a table cannot be read or lacks a configured column.
+    /// Describes the configured outbox tables. Fails if a table cannot be read or lacks a configured column.
     pub(super) async fn read(
         session: &'a SqlSession,
         config: &Config<PostgresConfig>,
@@ -40,6 +42,7 @@ impl<'a> OutboxTables<'a> {
         if all.is_empty() {
             return Err(Failure::fixable("`verify --migration` requires an outbox table"));
         }
+
         let router = Router::new(config);
         for table in &all {
             router.check_columns(&table.shape)?;
@@ -53,55 +56,74 @@ impl<'a> OutboxTables<'a> {
         Ok(Self { session, all, max_event_size: source.limits.max_event_size })
     }
 
-    /// Some rows of `table`, in no order.
+    /// Returns some rows of `table`, in no particular order.
     pub(super) async fn sample(&self, table: &Table) -> Result<Vec<OutboxEvent>, Failure> {
-        let rows = format!("{} LIMIT {SAMPLED_ROWS}", select(table, "row_number() OVER ()", None));
-        let page = self.page(table, rows, SAMPLED_ROWS).await?;
+        // A page needs a sort key for its rows, and any will do.
+        let sql = format!("{} LIMIT {SAMPLED_ROWS}", select(table, "row_number() OVER ()", None));
+        let page = self.page(table, sql, SAMPLED_ROWS).await?;
         Ok(page.rows.into_iter().map(|row| row.event).collect())
     }
 
-    /// Passes each row with one of the distinct `ids` to `take`, together with that ID.
+    /// Calls `on_row` with the ID and the content of each row that has one of the `ids`, which must be distinct.
     pub(super) async fn each_with_id(
         &self,
         table: &Table,
         mut ids: &[String],
-        mut take: impl FnMut(&str, &OutboxEvent),
+        mut on_row: impl FnMut(&str, &OutboxEvent),
     ) -> Result<(), Failure> {
         let column = escape_identifier(&table.id);
         while !ids.is_empty() {
-            // A header may have a `char(n)` with or without its padding.
+            // The page's sort key, `row.place`, is the 1-based position of the row's ID in `ids`, or 0 if its text differs.
+            // Both sides are trimmed, because a header may hold a `char(n)` with or without its padding.
             let trimmed = text_array(ids.iter().map(|id| id.trim_end_matches(' ')));
-            let place = format!("coalesce(array_position({trimmed}, rtrim(concat({column}))), 0)");
-            let rows = format!("{} WHERE {}", select(table, &place, None), table.has_id_in(ids));
-            let page = self.page(table, rows, ids.len()).await?;
+            let position_in_ids =
+                format!("coalesce(array_position({trimmed}, rtrim(concat({column}))), 0)");
+            let sql =
+                format!("{} WHERE {}", select(table, &position_in_ids, None), table.has_id_in(ids));
+            let page = self.page(table, sql, ids.len()).await?;
+
             for row in &page.rows {
                 let index = usize::try_from(row.place - 1).ok();
                 if let Some(id) = index.and_then(|index| ids.get(index)) {
-                    take(id, &row.event);
+                    on_row(id, &row.event);
                 }
             }
-            let done = page.cut_at().map_or(ids.len(), |place| usize::try_from(place).unwrap_or(1));
-            ids = ids.get(done.max(1)..).unwrap_or_default();
+
+            // If the byte limit cut the page short, continue after its last ID. Always advance by at least one.
+            let ids_done = match page.cut_at() {
+                Some(last_position) => usize::try_from(last_position).unwrap_or(1),
+                None => ids.len(),
+            };
+            ids = ids.get(ids_done.max(1)..).unwrap_or_default();
         }
         Ok(())
     }
 
-    async fn page(&self, table: &Table, query: String, rows: usize) -> Result<RowPage, Failure> {
-        let limits = PageLimits { rows, bytes: PAGE_BYTES, event: self.max_event_size };
+    async fn page(
+        &self,
+        table: &Table,
+        query: String,
+        max_rows: usize,
+    ) -> Result<RowPage, Failure> {
+        let limits = PageLimits { rows: max_rows, bytes: PAGE_BYTES, event: self.max_event_size };
         let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
         let query = PageQuery { statement_limits, ..PageQuery::new(query) };
-        query.read(self.session, table, None, limits).await
+        let expected_server_run = None;
+        query.read(self.session, table, expected_server_run, limits).await
     }
 }
 
-/// Whether the table's ID column could hold `id`.
+/// Returns whether `id` is a valid value for the table's ID column.
 pub(super) fn can_hold(table: &Table, id: &str) -> bool {
-    let Some((_, type_oid)) = id_column(table).filter(|_| id.len() <= MAX_ID) else { return false };
+    let Some((_, type_oid)) = id_column(table) else { return false };
+    if id.len() > MAX_ID {
+        return false;
+    }
     match type_oid {
         types::UUID | types::INT8 | types::INT4 => is_of(type_oid, id),
         types::INT2 => id.parse::<i16>().is_ok(),
         types::NUMERIC => id.parse::<i128>().is_ok(),
-        // Debezium encodes these in base64.
+        // Debezium encodes a `bytea` in base64, so its header never has the column's text.
         types::BYTEA => false,
         _ => is_of(types::TEXT, id),
     }

@@ -1,4 +1,7 @@
-//! Selects the topics in which Debezium's records are expected.
+//! Selects the topics in which `pgoutbox verify --migration` looks for Debezium's records.
+//!
+//! A route's topic is a template, such as `outbox.${type}`, and may be rewritten by a regular expression (`rename`).
+//! Without a row, only the template's constant parts show whether a topic can be the route's.
 
 use std::collections::BTreeSet;
 
@@ -12,24 +15,32 @@ use crate::sink::kafka::log::TopicLogs;
 /// The Kafka sinks that have the same brokers.
 pub(super) struct Cluster<'a> {
     config: &'a Config<PostgresConfig>,
+    /// The indexes of those sinks in the configuration.
     pub(super) sinks: Vec<usize>,
+    /// Lists and reads the cluster's topics.
     pub(super) logs: TopicLogs,
 }
 
 impl<'a> Cluster<'a> {
+    /// Connects to the configured Kafka sinks, and groups them by their broker lists.
     pub(super) async fn all(config: &'a Config<PostgresConfig>) -> Result<Vec<Self>, Failure> {
         let mut logs = topic_logs(config).await?;
         let mut clusters = Vec::new();
         for (index, kafka) in kafka_sinks(config) {
-            let same = kafka_sinks(config).filter(|(_, other)| other.brokers == kafka.brokers);
-            let sinks: Vec<usize> = same.map(|(index, _)| index).collect();
-            let logs = logs.remove(&index).filter(|_| sinks.first() == Some(&index));
-            clusters.extend(logs.map(|logs| Self { config, sinks, logs }));
+            let with_same_brokers =
+                kafka_sinks(config).filter(|(_, other)| other.brokers == kafka.brokers);
+            let sinks: Vec<usize> = with_same_brokers.map(|(index, _)| index).collect();
+            // Each cluster is added once, for its first sink.
+            if let Some(logs) = logs.remove(&index)
+                && sinks.first() == Some(&index)
+            {
+                clusters.push(Self { config, sinks, logs });
+            }
         }
         Ok(clusters)
     }
 
-    /// The indexes and topic templates of the routes that lead here.
+    /// Returns the index and the topic template of each route that sends to this cluster.
     pub(super) fn routes(&self) -> impl Iterator<Item = (usize, &'a TemplateText)> {
         let routes = self.config.routes.iter().enumerate();
         routes.filter_map(|(index, RouteConfig { target, sink, .. })| match target {
@@ -38,18 +49,23 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Whether a route could produce any topic name, so that only rows identify its topics.
+    /// Returns whether a route could produce any topic name, so that only rows identify its topics.
     pub(super) fn has_open_route(&self) -> bool {
         self.routes().any(|(_, template)| literals(template).is_empty())
     }
 
-    /// Whether `topic` has the constant parts of a route's template.
+    /// Returns whether `topic` matches a route's template. A template without constant parts does not count.
     pub(super) fn names(&self, topic: &str) -> bool {
-        self.routes().any(|(_, it)| !literals(it).is_empty() && can_produce(it, topic))
+        self.routes()
+            .any(|(_, template)| !literals(template).is_empty() && can_produce(template, topic))
     }
 
-    /// The existing topics that routes or rows name; and the others, the most similar names first.
-    pub(super) fn split_topics(&self, of_rows: &BTreeSet<String>) -> (Vec<String>, Vec<String>) {
+    /// Splits the cluster's topics into those that match a route or are in `topics_of_rows`, and the others. The others
+    /// are sorted by their similarity to an expected name. Kafka's internal topics and dead-letter topics are left out.
+    pub(super) fn split_topics(
+        &self,
+        topics_of_rows: &BTreeSet<String>,
+    ) -> (Vec<String>, Vec<String>) {
         let routes = self.config.routes.iter();
         let dead_letters: Vec<_> =
             routes.filter_map(|it| literal_topic(it.dead_letter()?)).collect();
@@ -58,39 +74,49 @@ impl<'a> Cluster<'a> {
         let (configured, mut others): (Vec<_>, Vec<_>) = names
             .collect::<BTreeSet<_>>()
             .into_iter()
-            .partition(|name| of_rows.contains(name) || self.names(name));
+            .partition(|name| topics_of_rows.contains(name) || self.names(name));
+
+        // `outbox.event.` is the default topic prefix of Debezium's EventRouter.
         let stems = self.routes().map(|(_, template)| literals(template).concat());
-        let wanted = stems.chain(of_rows.iter().cloned()).chain(["outbox.event.".to_owned()]);
-        let wanted: Vec<String> = wanted.map(|name| name.to_lowercase()).collect();
+        let expected_names =
+            stems.chain(topics_of_rows.iter().cloned()).chain(["outbox.event.".to_owned()]);
+        let expected_names: Vec<String> = expected_names.map(|name| name.to_lowercase()).collect();
         others.sort_by_cached_key(|name| {
             let name = name.to_lowercase();
-            wanted
-                .iter()
-                .map(|it| strsim::levenshtein(it, &name) * 100 / it.len().max(name.len()))
-                .min()
+            let edit_distance_percent = |expected: &String| {
+                strsim::levenshtein(expected, &name) * 100 / expected.len().max(name.len())
+            };
+            expected_names.iter().map(edit_distance_percent).min()
         });
         (configured, others)
     }
 }
 
-/// Whether some row could give `topic`.
+/// Returns whether the template could give `topic` for some row.
 pub(super) fn can_produce(template: &TemplateText, topic: &str) -> bool {
     if let Some(name) = template.literal() {
         return name == topic;
     }
-    let is_literal = |part: Option<&TemplatePart>| {
+
+    // A constant first or last part must be the topic's prefix or suffix, unless the name is rewritten afterwards.
+    let is_anchored = |part: Option<&TemplatePart>| {
         template.rename.is_none() && matches!(part, Some(TemplatePart::Literal(_)))
     };
     let literals = literals(template);
-    let starts = literals.first().is_none_or(|first| topic.starts_with(first));
-    let ends = literals.last().is_none_or(|last| topic.ends_with(last));
-    let rest = literals.iter().try_fold(topic, |rest, it| Some(rest.split_once(it)?.1));
-    rest.is_some()
-        && (starts || !is_literal(template.parts.first()))
-        && (ends || !is_literal(template.parts.last()))
+    let has_prefix = literals.first().is_none_or(|first| topic.starts_with(first));
+    let has_suffix = literals.last().is_none_or(|last| topic.ends_with(last));
+
+    // All constant parts must occur in the topic, in order.
+    let mut rest = topic;
+    for literal in &literals {
+        let Some((_, after)) = rest.split_once(literal.as_str()) else { return false };
+        rest = after;
+    }
+    (has_prefix || !is_anchored(template.parts.first()))
+        && (has_suffix || !is_anchored(template.parts.last()))
 }
 
-/// The constant parts of a template's names, in order.
+/// Returns the constant parts of the template's output, in order. With a `rename`, they come from its replacement text.
 fn literals(template: &TemplateText) -> Vec<String> {
     let parts = template.parts.iter().filter_map(|part| match part {
         TemplatePart::Literal(text) => Some(text.clone()),
