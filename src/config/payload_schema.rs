@@ -1,4 +1,8 @@
-//! A route's `avro` and `json_schema`. Local files are compiled here, and registered schemas by `net::registry::load`.
+//! Parses a route's `avro`, which encodes keys and values, and its `json_schema`, which validates payloads.
+//!
+//! A schema comes from a local file, which is compiled here, or from a Confluent or Apicurio registry, from which
+//! `net::registry::load` fetches it later. A *subject* is the registry's name for a series of schema versions. The
+//! *framing* is the way in which a record carries its schema's ID: in a prefix, in a header, or not at all.
 
 use std::sync::Arc;
 
@@ -11,48 +15,56 @@ use crate::schema::{
     Subjects,
 };
 
+/// The ID of a schema from a file whose ID is never written to a record.
+const UNUSED_SCHEMA_ID: u32 = 0;
+
 #[derive(Clone, Debug)]
 pub struct RegistryConfig {
     pub endpoint: EndpointConfig,
-    /// Set for Apicurio's own API.
+    /// The artifact group, if the registry is used through Apicurio's own API. It is `None` for Confluent's API.
     pub group: Option<String>,
 }
 
 #[derive(Clone, Debug)]
 pub struct JsonSchemaConfig {
-    /// The registry, the subject and its version. `None` for a file.
+    /// The registry, the subject and the version, in which `None` is the latest. A schema from a file has none of these.
     pub registered: Option<(RegistryConfig, String, Option<u32>)>,
+    /// Whether the keyword `format`, such as `date-time`, is enforced.
     pub checks_formats: bool,
-    /// `None` until a registered schema is loaded.
+    /// The compiled schemas. For a registry, this is `None` until they are loaded.
     pub subjects: Option<Arc<Subjects>>,
 }
 
-/// The encoding of a key or a value.
+/// The Avro encoding of either the key or the value of a route's messages.
 #[derive(Clone, Debug)]
 pub struct AvroConfig {
     pub part: RecordPart,
     pub framing: Framing,
+    /// Which of Apicurio's IDs a record carries: the global ID of the version, or the ID of its content.
     pub id_type: IdType,
     pub registry: Option<RegistryConfig>,
-    /// `None`: each topic has its own.
+    /// The subject for all topics of the route. With `None`, each topic has its own, such as `TOPIC-value`.
     pub subject: Option<String>,
-    /// `None`: the latest.
+    /// The version of the subject. `None` is the latest.
     pub version: Option<u32>,
+    /// The compiled schema from a local file, if one is configured.
     pub file: Option<Arc<AvroSchema>>,
-    /// A topic without a subject uses the schema that the other topics have in common.
+    /// Whether a topic without a subject uses the schema that the other topics have in common.
     pub is_shared: bool,
-    /// `None` until a registered schema is loaded.
+    /// The compiled schemas. Without a local file, this is `None` until they are loaded from the registry.
     pub subjects: Option<Arc<Subjects>>,
 }
 
 impl AvroConfig {
     /// Whether a new version or subject in the registry can change what is loaded.
     pub(super) fn follows_registry(&self) -> bool {
-        self.registry.is_some()
-            && (self.subject.is_none() || self.version.is_none() && self.file.is_none())
+        let has_subject_per_topic = self.subject.is_none();
+        let uses_latest_version = self.version.is_none() && self.file.is_none();
+        self.registry.is_some() && (has_subject_per_topic || uses_latest_version)
     }
 
-    /// Whether a key's bytes change when its topic gets a subject. Only Apicurio's global IDs differ for equal schemas.
+    /// Whether the bytes of a key change when its topic stops using the shared schema and gets its own subject. That
+    /// happens if the key's prefix has Apicurio's global ID, which is the only kind of ID that differs for equal schemas.
     pub(super) fn has_unstable_key(&self) -> bool {
         self.part == RecordPart::Key
             && self.is_shared
@@ -62,7 +74,8 @@ impl AvroConfig {
             && self.registry.as_ref().is_some_and(|it| it.group.is_some())
     }
 
-    /// A new version would move keys to other partitions, and without a framing, consumers could not tell versions apart.
+    /// Whether the running relay loads new versions of the subject automatically. It never does for keys, which a new
+    /// version would move to other partitions, or without a framing, because consumers could not tell versions apart.
     pub fn gains_versions(&self) -> bool {
         self.registry.is_some()
             && self.part == RecordPart::Value
@@ -71,10 +84,12 @@ impl AvroConfig {
             && self.file.is_none()
     }
 
-    /// Avro data as JSON, by the topic's loaded version with this ID.
+    /// Decodes Avro `data` to JSON with the topic's schema that has this `id`, or with its first loaded schema if there
+    /// is no ID. Returns `None` if the schema is not loaded or the data does not match it.
     pub fn decode(&self, topic: &str, id: Option<u32>, data: &[u8]) -> Option<String> {
         let versions = self.subjects.as_ref()?.of_topic(topic).versions();
-        versions.iter().find(|it| id.is_none_or(|id| id == it.id))?.avro()?.decode(data)
+        let version = versions.iter().find(|version| id.is_none_or(|id| id == version.id))?;
+        version.avro()?.decode(data)
     }
 }
 
@@ -88,8 +103,9 @@ pub(super) fn json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, ConfigE
         "version",
         "check_formats",
     ])?;
-    let checks_formats = fields
-        .read_or("check_formats", "true", |it| it.choice(&[("true", true), ("false", false)]))?;
+    let checks_formats = fields.read_or("check_formats", "true", |field| {
+        field.choice(&[("true", true), ("false", false)])
+    })?;
     let schema = local(&fields, |texts| JsonSchema::compile(texts, checks_formats))?;
     let registered = match (registry(&fields)?, &schema) {
         (Some(registry), None) => Some((
@@ -98,15 +114,18 @@ pub(super) fn json_schema(field: &Field<'_>) -> Result<JsonSchemaConfig, ConfigE
             fields.read("version", version)?.flatten(),
         )),
         (None, Some(_)) => {
-            refuse(&fields, &["subject", "version"], "requires `registry`").map(|()| None)?
+            refuse(&fields, &["subject", "version"], "requires `registry`")?;
+            None
         }
         _ => return Err(field.invalid("needs either `file` or `registry`")),
     };
-    let subjects = schema.map(|it| of_file(Schema::Json(it), 0, Framing::None));
+    let subjects =
+        schema.map(|schema| of_file(Schema::Json(schema), UNUSED_SCHEMA_ID, Framing::None));
     Ok(JsonSchemaConfig { registered, checks_formats, subjects })
 }
 
-/// The key's encoding comes first.
+/// Parses `avro`, and returns the encodings of the key and the value, in that order, as far as they are configured.
+/// `target` and `message` are the route's other settings, with which they must be compatible.
 pub(super) fn avro(
     field: &Field<'_>,
     target: &TargetConfig,
@@ -114,6 +133,7 @@ pub(super) fn avro(
 ) -> Result<Vec<AvroConfig>, ConfigError> {
     let fields = field.fields(&["registry", "group", "framing", "id_type", "key", "value"])?;
     let registry = registry(&fields)?;
+    // HTTP paths and NATS subjects are also a `Topic`, but only Kafka's topics have message keys.
     let topic = match target {
         TargetConfig::Topic { topic, rules, .. } if rules.has_key => Some(topic),
         _ => None,
@@ -124,49 +144,68 @@ pub(super) fn avro(
             field.invalid("needs `framing: apicurio`, because only Kafka has binary headers")
         );
     }
+
     let mut parts = Vec::new();
     for part in [RecordPart::Key, RecordPart::Value] {
         let Some(field) = fields.get(part.name()) else { continue };
-        conflict(part, target, message).map_or(Ok(()), |must| Err(field.invalid(must)))?;
-        let own = field.fields(&["subject", "version", "file", "references", "id", "shared"])?;
+        if let Some(reason) = conflict(part, target, message) {
+            return Err(field.invalid(reason));
+        }
+        let part_fields =
+            field.fields(&["subject", "version", "file", "references", "id", "shared"])?;
+
+        // Some combinations require one more key. This is that key, with the rest of the error message.
         let required = match (&registry, part) {
             (Some(_), _) if topic.is_none() => Some(("subject", "because this sink has no topics")),
             (Some(_), RecordPart::Key) => {
                 Some(("version", "because a new version can move keys to other partitions"))
             }
-            (None, _) if own.get("file").is_none() => Some(("file", "or a `registry` beside it")),
+            (None, _) if part_fields.get("file").is_none() => {
+                Some(("file", "or a `registry` beside it"))
+            }
             (None, _) if framing != Framing::None => {
                 Some(("id", "or a `registry` or `framing: none` beside it"))
             }
             _ => None,
         };
-        if let Some((key, why)) = required.filter(|(key, _)| own.get(key).is_none()) {
+        if let Some((key, why)) = required
+            && part_fields.get(key).is_none()
+        {
             return Err(field.invalid(&format!("needs `{key}`, {why}")));
         }
         match registry {
-            Some(_) => refuse(&own, &["id"], "cannot be combined with `registry`")?,
-            None => refuse(&own, &["subject", "version", "shared"], "requires `registry`")?,
+            Some(_) => refuse(&part_fields, &["id"], "cannot be combined with `registry`")?,
+            None => refuse(&part_fields, &["subject", "version", "shared"], "requires `registry`")?,
         }
-        let file = local(&own, AvroSchema::compile)?;
-        let id = own.read("id", |it| it.parsed("must be a schema ID", |text| text.parse().ok()))?;
-        let of_topic = || Some(part.subject(&topic?.literal()?));
+
+        let file = local(&part_fields, AvroSchema::compile)?;
+        let id = part_fields
+            .read("id", |field| field.parsed("must be a schema ID", |text| text.parse().ok()))?;
+        let is_shared = part_fields
+            .read("shared", |field| field.choice(&[("true", true), ("false", false)]))?;
+        // If the topic's name is constant, its subject is already known.
+        let subject_of_topic = || {
+            let topic_name = topic?.literal()?;
+            Some(part.subject(&topic_name))
+        };
         parts.push(AvroConfig {
             part,
             framing,
             id_type,
             registry: registry.clone(),
-            is_shared: own.read("shared", |it| it.choice(&[("true", true), ("false", false)]))?
-                == Some(true),
-            subject: own.read("subject", Field::filled_text)?.or_else(of_topic),
-            version: own.read("version", version)?.flatten(),
-            subjects: file.clone().map(|it| of_file(Schema::Avro(it), id.unwrap_or(0), framing)),
+            is_shared: is_shared.unwrap_or(false),
+            subject: part_fields.read("subject", Field::filled_text)?.or_else(subject_of_topic),
+            version: part_fields.read("version", version)?.flatten(),
+            subjects: file.clone().map(|schema| {
+                of_file(Schema::Avro(schema), id.unwrap_or(UNUSED_SCHEMA_ID), framing)
+            }),
             file,
         });
     }
     if parts.is_empty() { Err(field.invalid("needs `key` or `value`")) } else { Ok(parts) }
 }
 
-/// Why the route's other settings rule out Avro for this part.
+/// Returns the reason why the route's other settings rule out Avro for this key or value, if they do.
 fn conflict(
     part: RecordPart,
     target: &TargetConfig,
@@ -182,7 +221,7 @@ fn conflict(
         (_, Some(Converter::JsonWithSchema)) => {
             "cannot be combined with the converter `json_with_schema`"
         }
-        // Base64 can look like digits.
+        // The converter writes precise decimals in Base64, which the Avro encoder could mistake for decimal digits.
         (_, Some(Converter::Json)) if message.converters.types.decimals == Decimals::Precise => {
             "needs `decimals: string` in `converters`"
         }
@@ -190,7 +229,7 @@ fn conflict(
     })
 }
 
-/// Refuses the combinations that would label records with the wrong kind of ID.
+/// Parses `framing` and `id_type`, and rejects the combinations that would label records with the wrong kind of ID.
 fn framing(
     fields: &Fields<'_>,
     registry: Option<&RegistryConfig>,
@@ -201,62 +240,72 @@ fn framing(
         ("apicurio_headers", Framing::ApicurioHeaders),
         ("none", Framing::None),
     ];
-    let is_apicurio = registry.map(|it| it.group.is_some());
-    let default = if is_apicurio == Some(true) { "apicurio_headers" } else { "confluent" };
-    let framing = fields.read_or("framing", default, |it| it.choice(&framings))?;
-    let id_type = fields.read("id_type", |it| {
-        it.choice(&[("global", IdType::Global), ("content", IdType::Content)])
+    let uses_apicurio_api = registry.is_some_and(|registry| registry.group.is_some());
+    let uses_confluent_api = registry.is_some() && !uses_apicurio_api;
+    let default = if uses_apicurio_api { "apicurio_headers" } else { "confluent" };
+    let framing = fields.read_or("framing", default, |field| field.choice(&framings))?;
+    let id_type = fields.read("id_type", |field| {
+        field.choice(&[("global", IdType::Global), ("content", IdType::Content)])
     })?;
-    match (is_apicurio, framing, id_type) {
-        (Some(false), Framing::Apicurio | Framing::ApicurioHeaders, _)
-        | (Some(false), _, Some(_)) => Err(fields
+
+    let has_apicurio_framing = matches!(framing, Framing::Apicurio | Framing::ApicurioHeaders);
+    if uses_confluent_api && (has_apicurio_framing || id_type.is_some()) {
+        return Err(fields
             .need("registry")?
-            .invalid("must end in `/apis/registry/v2` for Apicurio's framings and `id_type`")),
-        (Some(true), Framing::Confluent, None) => Err(fields.field.invalid(
-            "needs `id_type: content` or `id_type: global`, whichever the consumers look up",
-        )),
-        _ => Ok((framing, id_type.unwrap_or(IdType::Global))),
+            .invalid("must end in `/apis/registry/v2` for Apicurio's framings and `id_type`"));
     }
+    if uses_apicurio_api && framing == Framing::Confluent && id_type.is_none() {
+        return Err(fields.field.invalid(
+            "needs `id_type: content` or `id_type: global`, whichever the consumers look up",
+        ));
+    }
+    Ok((framing, id_type.unwrap_or(IdType::Global)))
 }
 
+/// Parses `registry` and `group`. The URL tells whether the API is Apicurio's. Returns `None` without a registry.
 fn registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigError> {
-    let parsed = fields.read("registry", |it| endpoint(it, "http://registry:8081"))?;
+    let example_url = "http://registry:8081";
+    let parsed = fields.read("registry", |field| endpoint(field, example_url))?;
     let endpoint = match (parsed, fields.get("registry")) {
         (Some(endpoint), _) => endpoint,
-        // An inspection continues without the URL.
+        // The URL is invalid or unresolved, but `config validate` continues. It uses a placeholder for the kind of
+        // registry that the other keys imply, so that they cause no further errors.
         (None, Some(_)) => {
-            let is_apicurio = fields.get("group").or(fields.get("id_type")).is_some()
-                || fields
-                    .get("framing")
-                    .is_some_and(|it| it.scalar().is_ok_and(|it| it.starts_with("apicurio")));
+            let framing_name = fields.get("framing").and_then(|field| field.scalar().ok());
+            let is_apicurio = fields.get("group").is_some()
+                || fields.get("id_type").is_some()
+                || framing_name.is_some_and(|name| name.starts_with("apicurio"));
             let url = if is_apicurio { "http://unset/apis/registry/v2" } else { "http://unset" };
             endpoint(&fields.field.default("registry", url)?, url)?
         }
-        (None, None) => return refuse(fields, &["group"], "requires `registry`").map(|()| None),
-    };
-    let group = match endpoint.url.expose().contains("/apis/registry/v2") {
-        true => Some(fields.read_or("group", "default", Field::filled_text)?),
-        false => {
-            refuse(fields, &["group"], "requires a `registry` that ends in `/apis/registry/v2`")
-                .map(|()| None)?
+        (None, None) => {
+            refuse(fields, &["group"], "requires `registry`")?;
+            return Ok(None);
         }
+    };
+
+    let group = if endpoint.url.expose().contains("/apis/registry/v2") {
+        Some(fields.read_or("group", "default", Field::filled_text)?)
+    } else {
+        refuse(fields, &["group"], "requires a `registry` that ends in `/apis/registry/v2`")?;
+        None
     };
     Ok(Some(RegistryConfig { endpoint, group }))
 }
 
-/// Compiles `file` with its `references`.
+/// Reads the schema files that the keys `file` and `references` name, and compiles them. Returns `None` without `file`.
 fn local<S>(
     fields: &Fields<'_>,
     compile: impl FnOnce(&SchemaTexts) -> Result<S, String>,
 ) -> Result<Option<Arc<S>>, ConfigError> {
     let Some(file) = fields.get("file") else {
-        return refuse(fields, &["references"], "requires `file`").map(|()| None);
+        refuse(fields, &["references"], "requires `file`")?;
+        return Ok(None);
     };
     let unusable = |reason| file.invalid(&format!("is not a usable schema: {reason}"));
     let mut texts = SchemaTexts::default();
-    for field in
-        [file].into_iter().chain(fields.get("references").into_iter().flat_map(Field::one_or_more))
-    {
+    let references = fields.get("references").map(Field::one_or_more).unwrap_or_default();
+    for field in [file].into_iter().chain(references) {
         let path = field.filled_text()?;
         let text = field
             .expander
@@ -267,10 +316,17 @@ fn local<S>(
     Ok(Some(compile(&texts).map_err(unusable)?.into()))
 }
 
+/// Wraps a schema from a file as an unnamed subject with one version, so that it is used like a registered schema.
 fn of_file(schema: Schema, id: u32, framing: Framing) -> Arc<Subjects> {
-    Subjects::single("", [SchemaVersion::new(schema, id, framing)].into(), false).into()
+    let version = SchemaVersion::new(schema, id, framing);
+    let loads_new_versions = false;
+    Subjects::single("", [version].into(), loads_new_versions).into()
 }
 
-fn refuse(fields: &Fields<'_>, keys: &[&str], must: &str) -> Result<(), ConfigError> {
-    keys.iter().find_map(|key| fields.get(key)).map_or(Ok(()), |field| Err(field.invalid(must)))
+/// Fails with `requirement` at the first of `keys` that is present.
+fn refuse(fields: &Fields<'_>, keys: &[&str], requirement: &str) -> Result<(), ConfigError> {
+    match keys.iter().find_map(|key| fields.get(key)) {
+        Some(field) => Err(field.invalid(requirement)),
+        None => Ok(()),
+    }
 }

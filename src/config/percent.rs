@@ -1,8 +1,8 @@
-//! Percent-encoding in URLs (RFC 3986, section 2.1).
+//! Percent-encodes and decodes parts of URLs, such as passwords and path segments (RFC 3986, section 2.1).
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 
-/// What is wrong with an encoded text, without any part of it.
+/// The reason why a text cannot be decoded. It never quotes the text, which may be a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PercentError {
     #[error("`%` must be followed by two hexadecimal digits (write a literal `%` as `%25`)")]
@@ -11,13 +11,13 @@ pub(crate) enum PercentError {
     Utf8,
 }
 
-/// Decodes `text`; a `+` stays one.
+/// Decodes `text`. Unlike in HTML forms, a `+` is not decoded to a space.
 pub(crate) fn percent_decode(text: &str) -> Result<String, PercentError> {
-    // The crate would let a stray `%` through, which libpq refuses.
-    let has_digits = |part: &str| {
-        part.as_bytes().get(..2).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit))
+    // The `percent_encoding` crate accepts a stray `%`. This function rejects it, as libpq does.
+    let starts_with_two_hex_digits = |part: &str| {
+        part.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     };
-    if !text.split('%').skip(1).all(has_digits) {
+    if !text.split('%').skip(1).all(starts_with_two_hex_digits) {
         return Err(PercentError::Digits);
     }
     percent_decode_str(text).decode_utf8().map(Into::into).map_err(|_| PercentError::Utf8)

@@ -1,20 +1,21 @@
-//! `source.postgres`.
+//! Parses `source.postgres`, the settings of the PostgreSQL backend, and rejects combinations that cannot work. It also
+//! looks up the settings that apply to an outbox table or to the prefix of a logical message.
 
 use std::time::Duration;
 
-use super::field::{Field, Fields, switch};
+use super::field::{EIB, Field, Fields, MIB, PIB, switch};
 use super::password::password_or_iam;
 use super::{
     ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, SizeLimits, TableConfig,
     TablePattern, TrialSource, logical, shard, table,
 };
 
-/// While events gather nothing else of the slot is looked after.
+/// The upper limit of the setting `gather`. The WAL reader does no other work for the slot during that delay.
 const LONGEST_GATHER: Duration = Duration::from_millis(100);
-/// The reader's part of `gather: auto`.
+/// The WAL reader's batching delay with `gather: auto`.
 const AUTO_GATHER: Duration = Duration::from_millis(8);
 
-/// With a shorter one, polling would keep a processor busy.
+/// The lower limit of `poll_interval`. With a shorter interval, polling would keep a CPU busy.
 pub(super) const LEAST_POLL: Duration = Duration::from_millis(10);
 
 const KEYS: [&str; 22] = [
@@ -44,63 +45,67 @@ const KEYS: [&str; 22] = [
 
 #[derive(Clone, Debug)]
 pub struct PostgresConfig {
-    /// URL or key=value string, without its password if `password` is given.
+    /// The connection string, as a URL or as `key=value` pairs.
     pub url: Secret,
-    /// Replaces the URL's password.
+    /// The password that overrides the one in `url`.
     pub password: Option<PasswordSource>,
     pub mode: SourceMode,
-    /// The longest pause between two looks at an idle table, where it is polled.
+    /// The longest time between two polls of an idle table, in polling mode.
     pub poll_interval: Duration,
-    /// The persistent slot; `None` is a temporary one. Where the tables are polled it is only a name: that of the
-    /// relay in `pgoutbox.relay`.
+    /// The name of the persistent slot, or `None` for a temporary slot. In polling mode, there is no slot, and the name
+    /// only identifies the relay's state in `pgoutbox.relay`.
     pub slot: Option<String>,
     pub publication: String,
-    /// `slot` and `publication` are already those of this shard.
+    /// The shard that this process relays. `slot` and `publication` already have this shard's names.
     pub sharding: Sharding,
     pub origin: Origin,
-    /// `large_transactions: stream`.
+    /// Whether PostgreSQL streams large transactions while they run, instead of spilling them to disk until they commit.
     pub streams_large_transactions: bool,
     pub wal_budget: WalBudget,
-    /// `on_slot_lost: recover`.
+    /// Whether the relay replaces a lost slot and backfills the gap automatically, instead of halting.
     pub recovers_lost_slot: bool,
-    /// The outbox tables that are named.
+    /// The outbox tables that are listed by their exact names.
     pub tables: Vec<TableConfig>,
-    /// Others, by their names. Which there are, only the server knows.
+    /// The entries of `tables` that have wildcards. Only the server knows which tables match them.
     pub patterns: Vec<TablePattern>,
-    /// Logical messages that are events.
+    /// The prefixes of the logical messages that are events, with their settings.
     pub messages: Vec<LogicalConfig>,
+    /// The limits on the window and on the size of an event.
     pub limits: SizeLimits,
-    /// How long events that come often gather, to go on together.
+    /// How long the reader lets frequent events accumulate, to pass them on as one batch. This is the setting `gather`.
     pub gather: Duration,
-    /// `gather: auto`: Kafka sinks may add to it.
+    /// Whether Kafka sinks may add their own batching delay, which they do with `gather: auto` in WAL mode.
     pub batches_adaptively: bool,
-    /// `wal_sender_timeout` for our own session; `None` leaves the server's.
+    /// The `wal_sender_timeout` of the relay's replication connection. `None` keeps the server's setting.
     pub wal_sender_timeout: Option<Duration>,
     pub receipts: ReceiptMode,
-    /// How long receipts are kept at least.
+    /// The minimum time for which receipts are kept.
     pub receipt_retention: Duration,
     /// The table data that the background audit may read, in bytes per hour.
     pub audit_budget: usize,
-    /// A route has converters, so shapes must carry their column declarations.
+    /// Whether shapes must include how each column is declared in the catalog. Routes with Kafka Connect converters
+    /// need that to choose an encoding.
     pub needs_declarations: bool,
-    /// `None` for a relay with a configuration file.
+    /// How a trial or `pgoutbox tail` reads the source. It is `None` for a relay with a configuration file.
     pub trial: Option<TrialSource>,
 }
 
-/// Where events are read.
+/// How the relay reads events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceMode {
-    /// In the write-ahead log, through a replication slot.
+    /// It streams them from the WAL, through a replication slot.
     Wal,
-    /// In the tables themselves, by queries.
+    /// It polls the outbox tables with queries.
     Table,
 }
 
-/// The confirmed lag above which an outage parks events.
+/// The slot lag above which the relay parks events during an outage, so that PostgreSQL can recycle the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WalBudget {
+    /// Lag never causes events to be parked.
     #[default]
     Off,
+    /// The relay chooses the budget, within the limits on the size of the WAL.
     Auto,
     Bytes(u64),
 }
@@ -108,48 +113,59 @@ pub enum WalBudget {
 /// Whether the relay stores a receipt for each event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptMode {
-    /// `init` creates the tables unless they could stop a subscriber.
+    /// `init` creates the receipt tables, unless another publication would include them, which could break its
+    /// logical replication subscribers.
     Auto,
     On,
     Off,
 }
 
-/// Which changes are read, by where they were written.
+/// Which changes the relay reads, by their replication origin. This is pgoutput's option `origin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// All of them.
+    /// It reads all changes.
     Any,
-    /// Those written here, and not what replication brought.
+    /// It reads only changes that were written on this server, and not those that logical replication applied.
     None,
 }
 
 pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError> {
     let fields = field.fields(&KEYS)?;
-    let least_timeout = Duration::from_secs(1);
+    let min_wal_sender_timeout = Duration::from_secs(1);
     let messages = fields.read("messages", logical::messages)?.unwrap_or_default();
-    let may_have_none = !messages.is_empty();
-    let (tables, patterns) =
-        fields.read_or("tables", "[public.outbox]", |field| table::tables(field, may_have_none))?;
+    let allows_no_tables = !messages.is_empty();
+    let (tables, patterns) = fields
+        .read_or("tables", "[public.outbox]", |field| table::tables(field, allows_no_tables))?;
     let limits = SizeLimits::read(&fields)?;
     let modes = [("wal", SourceMode::Wal), ("table", SourceMode::Table)];
     let mode = fields.read_or("mode", "wal", |field| field.choice(&modes))?;
-    let slot = fields.get("slot").map(|_| fields.require("slot", "unset", slot)).transpose()?;
-    if let Some(must) = super::schedule::conflict(&tables, &patterns, slot.is_some()) {
-        return Err(fields.need("tables")?.invalid(&must));
+    // An invalid `slot` must not count as an absent one. With `require`, `config validate` continues after the error
+    // with the placeholder "unset", as it does for `url` below.
+    let slot = match fields.get("slot") {
+        Some(_) => Some(fields.require("slot", "unset", slot)?),
+        None => None,
+    };
+
+    if let Some(reason) = super::schedule::conflict(&tables, &patterns, slot.is_some()) {
+        return Err(fields.need("tables")?.invalid(&reason));
     }
     if mode == SourceMode::Table {
         polled(&fields, slot.as_deref(), &messages)?;
     }
-    let patterns_alike = patterns.iter().map(|pattern| &pattern.like);
-    if slot.is_none() && tables.iter().chain(patterns_alike).any(|it| it.retention.is_some()) {
+    let pattern_settings = patterns.iter().map(|pattern| &pattern.like);
+    let has_retention =
+        tables.iter().chain(pattern_settings).any(|table| table.retention.is_some());
+    if slot.is_none() && has_retention {
         let location = fields.get("tables").map(|it| it.key_location).unwrap_or_default();
         let message = "`retention` requires `slot` to determine which rows are published";
         return Err(ConfigError::invalid(location, message));
     }
+
     let publication = fields.read_or("publication", "pgoutbox", publication)?;
     let sharding = shard::of_postgres(&fields)?;
-    let gather = fields.read_or("gather", "auto", gather)?;
+    let fixed_batch_delay = fields.read_or("gather", "auto", gather)?;
     let source = PostgresConfig {
+        // `config::root` sets this once it has parsed the routes.
         needs_declarations: false,
         trial: None,
         sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
@@ -158,7 +174,7 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
             .map(Secret::new)?,
         password: password_or_iam(&fields)?,
         mode,
-        poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
+        poll_interval: fields.read_or("poll_interval", "1s", |field| field.duration(LEAST_POLL))?,
         slot,
         publication,
         origin: fields.read_or("origin", "any", |field| {
@@ -175,10 +191,11 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
         patterns,
         messages,
         limits,
-        gather: gather.unwrap_or(AUTO_GATHER),
+        gather: fixed_batch_delay.unwrap_or(AUTO_GATHER),
         // Each poll is a batch already.
-        batches_adaptively: gather.is_none() && mode == SourceMode::Wal,
-        wal_sender_timeout: fields.read("wal_sender_timeout", |f| f.duration(least_timeout))?,
+        batches_adaptively: fixed_batch_delay.is_none() && mode == SourceMode::Wal,
+        wal_sender_timeout: fields
+            .read("wal_sender_timeout", |field| field.duration(min_wal_sender_timeout))?,
         receipts: fields.read_or("receipts", "auto", |field| {
             field.choice(&[
                 ("auto", ReceiptMode::Auto),
@@ -187,10 +204,13 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
             ])
         })?,
         receipt_retention: fields
-            .read_or("receipt_retention", "1d", |f| f.duration(Duration::from_secs(1)))?,
-        audit_budget: fields.read_or("audit_budget", "12GiB", |f| f.size(1 << 20, 1 << 50))?,
+            .read_or("receipt_retention", "1d", |field| field.duration(Duration::from_secs(1)))?,
+        audit_budget: fields.read_or("audit_budget", "12GiB", |field| field.size(MIB, PIB))?,
     };
-    if let Some(obstacle) = source.obstacle_to_shards().filter(|_| source.sharding.is_split()) {
+
+    if let Some(obstacle) = source.obstacle_to_shards()
+        && source.sharding.is_split()
+    {
         let location = fields.get("shard").unwrap_or(field).key_location;
         return Err(ConfigError::invalid(location, obstacle));
     }
@@ -199,26 +219,28 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
             "must be `halt` with `messages` or `origin: none`: a backfill has no logical messages, and cannot tell a row's origin",
         ));
     }
+
+    // Replace the configured names of the slot and the publication with those of this process's shard.
     Ok(source.for_shard(source.sharding.own))
 }
 
-/// What polling cannot do without, and what it cannot do.
+/// Checks the requirements of polling mode: it needs `slot`, and cannot read logical messages.
 fn polled(
     fields: &Fields<'_>,
     slot: Option<&str>,
     messages: &[LogicalConfig],
 ) -> Result<(), ConfigError> {
-    let refuse = |key: &str, message: &str| {
+    let reject = |key: &str, message: &str| {
         let location = fields.get(key).map(|field| field.key_location).unwrap_or_default();
         Err(ConfigError::invalid(location, message))
     };
     if slot.is_none() {
         let message = "`mode: table` requires `slot`: no replication slot is created, but the name \
              identifies the relay's position in `pgoutbox.relay`";
-        return refuse("mode", message);
+        return reject("mode", message);
     }
     if !messages.is_empty() {
-        return refuse(
+        return reject(
             "messages",
             "`messages` cannot be combined with `mode: table`: logical messages exist only in \
              the WAL",
@@ -231,22 +253,24 @@ fn wal_budget(field: &Field<'_>) -> Result<WalBudget, ConfigError> {
     Ok(match field.text()? {
         text if text == "auto" => WalBudget::Auto,
         text if switch(&text) == Some(false) => WalBudget::Off,
-        _ => WalBudget::Bytes(field.size(1 << 20, 1 << 60)? as u64),
+        _ => WalBudget::Bytes(field.size(MIB, EIB)? as u64),
     })
 }
 
-/// `None` is `auto`.
+/// Parses the setting `gather` as a fixed delay. Returns `None` for `auto`.
 fn gather(field: &Field<'_>) -> Result<Option<Duration>, ConfigError> {
     if field.text()? == "auto" {
         return Ok(None);
     }
-    let gather = field.duration(Duration::ZERO)?;
-    let is_short = gather <= LONGEST_GATHER;
-    is_short.then_some(Some(gather)).ok_or_else(|| field.invalid("must be at most 100ms"))
+    let delay = field.duration(Duration::ZERO)?;
+    if delay > LONGEST_GATHER {
+        return Err(field.invalid("must be at most 100ms"));
+    }
+    Ok(Some(delay))
 }
 
 impl PostgresConfig {
-    /// The same tables, read through `trial` without the relay's slot or stored state.
+    /// Returns a copy that reads the same tables in the way that `trial` says, without the relay's slot or stored state.
     #[must_use]
     pub fn without_position(&self, trial: TrialSource) -> Self {
         let mut source = self.clone();
@@ -260,33 +284,35 @@ impl PostgresConfig {
         source
     }
 
-    /// Whether the tables are read by the read-only preview.
+    /// Whether this is a preview, which polls the tables with read-only queries and keeps its position in memory.
     pub fn is_preview(&self) -> bool {
         matches!(self.trial, Some(TrialSource::Preview(_)))
     }
 
-    /// The configuration of this table, if it is one of the outbox tables.
+    /// Returns the settings of this outbox table, with its own name even if it only matches a pattern. Returns `None`
+    /// if it is not an outbox table.
     pub fn table(&self, schema: &str, table: &str) -> Option<TableConfig> {
-        let like = self.kind(schema, table)?.clone();
-        Some(TableConfig { schema: schema.to_owned(), table: table.to_owned(), ..like })
+        let settings = self.kind(schema, table)?.clone();
+        Some(TableConfig { schema: schema.to_owned(), table: table.to_owned(), ..settings })
     }
 
-    /// What the events of this table look like, or those of this prefix if there is no schema.
+    /// Returns the configured entry that applies to this table. An exact name takes precedence over a pattern. For a
+    /// logical message, `schema` is empty and `table` is its prefix.
     pub fn kind(&self, schema: &str, table: &str) -> Option<&TableConfig> {
         let messages = self.messages.iter().map(|messages| &messages.table);
         let mut named = self.tables.iter().chain(messages);
-        let pattern = || {
-            self.patterns.iter().find(|pattern| {
-                pattern.fits(schema, table) && !super::is_schedule_table(schema, table)
-            })
-        };
-        named
-            .find(|it| it.schema == schema && it.table == table)
-            .or_else(|| pattern().map(|pattern| &pattern.like))
+        if let Some(exact) = named.find(|entry| entry.schema == schema && entry.table == table) {
+            return Some(exact);
+        }
+
+        // A schedule table has the columns of an outbox, but its rows are not events yet.
+        let pattern = self.patterns.iter().find(|pattern| {
+            pattern.fits(schema, table) && !super::is_schedule_table(schema, table)
+        })?;
+        Some(&pattern.like)
     }
 
-    /// What each kind of event looks like: a table's rows, those of tables that are alike, and the messages of a
-    /// prefix.
+    /// Returns the settings of every named table, table pattern and logical message prefix.
     pub fn kinds(&self) -> impl Iterator<Item = &TableConfig> {
         let patterns = self.patterns.iter().map(|pattern| &pattern.like);
         let messages = self.messages.iter().map(|messages| &messages.table);
@@ -294,11 +320,13 @@ impl PostgresConfig {
     }
 }
 
-/// PostgreSQL manual, "Replication Slots": lower-case letters, digits and underscores.
+/// Parses a slot name, with the restrictions from "Replication Slots" in the PostgreSQL manual.
 fn slot(field: &Field<'_>) -> Result<String, ConfigError> {
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    let must = "must be 1 to 63 lower-case letters, digits and `_`";
-    field.valid_text(must, |slot| (1..=63).contains(&slot.len()) && slot.chars().all(plain))
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+    let requirement = "must be 1 to 63 lower-case letters, digits and `_`";
+    field.valid_text(requirement, |slot| {
+        (1..=63).contains(&slot.len()) && slot.chars().all(is_allowed)
+    })
 }
 
 fn publication(field: &Field<'_>) -> Result<String, ConfigError> {

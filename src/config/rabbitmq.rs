@@ -1,9 +1,10 @@
-//! `sinks.*.rabbitmq`.
+//! Parses `sinks.NAME.rabbitmq`, the settings of a RabbitMQ sink. The credentials, the SASL mechanism and the heartbeat
+//! can also be a part of the URLs, but the sink's own keys take precedence.
 
 use std::time::Duration;
 
 use super::create::create_exchanges;
-use super::field::{Field, Fields};
+use super::field::{Field, Fields, KIB, MIB};
 use super::password::password;
 use super::tls::tls;
 use super::{AmqpUrl, ConfigError, CreateExchanges, PasswordSource, TlsFiles};
@@ -27,46 +28,47 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct RabbitMqConfig {
-    /// Servers of one cluster, to be tried in turn; never empty. `username` and `password` of the file
-    /// have replaced their own.
+    /// The servers of one cluster, which are tried in turn. There is at least one. The sink's `username` and a fixed
+    /// `password` have already replaced those in the URLs.
     pub servers: Vec<AmqpUrl>,
-    /// Where each connection looks up the password instead.
+    /// The source from which each connection gets its password. With `None`, it uses the one in the server's URL.
     pub password: Option<PasswordSource>,
     pub sasl: Sasl,
-    /// Files for `amqps`; to be read at every connection.
+    /// The certificate files for `amqps`, which are read again for every connection.
     pub tls: TlsFiles,
-    /// Whole seconds, at least one. The server may ask for less.
+    /// The heartbeat timeout to request, in whole seconds and at least one. The server may negotiate a shorter one.
     pub heartbeat: Duration,
     /// How long the broker may take to confirm an event.
     pub confirm_timeout: Duration,
-    /// The most events of one ordering key that are with the broker at once; at least 1.
+    /// The maximum number of events of one ordering key that are in flight. It is at least 1.
     pub max_unsettled_per_key: usize,
-    /// The broker's `max_message_size`, if the file says it.
+    /// The broker's `max_message_size` in bytes, if the configuration states it.
     pub max_message_size: Option<usize>,
-    /// The management API, for `check`.
+    /// The broker's HTTP management API, which `pgoutbox check` queries.
     pub management: Option<ManagementConfig>,
-    /// How missing exchanges and queues are created; `None`: not by us.
+    /// How missing exchanges and queues are created. With `None`, the relay creates none.
     pub create: Option<CreateExchanges>,
 }
 
 /// The SASL mechanism of an AMQP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Sasl {
-    /// User and password.
+    /// The client authenticates with a username and a password.
     #[default]
     Plain,
-    /// The client certificate.
+    /// The client authenticates with its TLS certificate.
     External,
 }
 
 impl Sasl {
+    /// Each mechanism with its name in the configuration and in URLs.
     pub(super) const WORDS: [(&str, Self); 2] =
         [("plain", Self::Plain), ("external", Self::External)];
 }
 
 #[derive(Clone, Debug)]
 pub struct ManagementConfig {
-    /// `http://host:port` or `https://host:port`, without a path at its end.
+    /// The base URL, such as `http://host:15672`, without a trailing slash.
     pub url: String,
     pub username: String,
     pub password: PasswordSource,
@@ -74,22 +76,26 @@ pub struct ManagementConfig {
 
 pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError> {
     let fields = field.fields(&KEYS)?;
+    // Errors about the URL point to the whole section if the key is missing.
     let url = fields.get("url").unwrap_or(field);
     let password = password(&fields)?;
+    // "amqps://unset" is a placeholder, with which `config validate` continues after an error.
     let servers =
         fields.require("url", "amqps://unset", |url| servers(url, &fields, password.as_ref()))?;
-    let Some(first) = servers.first() else {
+    let Some(first_server) = servers.first() else {
         return Err(url.invalid("must name a server, as in `amqp://localhost`"));
     };
+
     let sasl = match servers.iter().find_map(|server| server.sasl) {
-        Some(asked) if fields.get("sasl").is_none() => asked,
-        _ => fields.read_or("sasl", "plain", |f| f.choice(&Sasl::WORDS))?,
+        Some(from_url) if fields.get("sasl").is_none() => from_url,
+        _ => fields.read_or("sasl", "plain", |field| field.choice(&Sasl::WORDS))?,
     };
     let heartbeat = match servers.iter().find_map(|server| server.heartbeat) {
-        Some(asked) if fields.get("heartbeat").is_none() => asked,
-        // RabbitMQ itself asks for 60 s, and a lost peer is noticed after twice that time.
+        Some(from_url) if fields.get("heartbeat").is_none() => from_url,
+        // RabbitMQ's default of 60 s is too long, because a lost peer is noticed only after twice that time.
         _ => fields.read_or("heartbeat", "10s", heartbeat)?,
     };
+
     let tls = fields.read("tls", tls)?.unwrap_or_default();
     if let Some(tls) = fields.get("tls")
         && servers.iter().all(|server| !server.is_tls)
@@ -97,18 +103,21 @@ pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError>
         return Err(tls.invalid("needs a `url` that begins with `amqps://`"));
     }
     if sasl == Sasl::External && tls.identity.is_none() {
-        let must = "uses client certificate authentication, which requires `tls.cert_file` and \
+        let requirement = "uses client certificate authentication, which requires `tls.cert_file` and \
              `tls.key_file`";
-        return Err(fields.get("sasl").unwrap_or(url).invalid(must));
+        return Err(fields.get("sasl").unwrap_or(url).invalid(requirement));
     }
+
     Ok(RabbitMqConfig {
         heartbeat,
-        // Longer than a quorum queue needs to elect a leader, or a busy disk to answer.
-        confirm_timeout: fields.read_or("confirm_timeout", "30s", |f| f.duration(SECOND))?,
+        // The default is longer than a quorum queue needs to elect a leader, or a busy disk to respond.
+        confirm_timeout: fields
+            .read_or("confirm_timeout", "30s", |field| field.duration(SECOND))?,
         max_unsettled_per_key: fields.read_or("max_unsettled_per_key", "1", Field::count)?,
-        // RabbitMQ's own upper bound.
-        max_message_size: fields.read("max_message_size", |f| f.size(1 << 10, 512 << 20))?,
-        management: fields.read("management", |f| management(f, first, password.as_ref()))?,
+        // RabbitMQ itself allows at most 512 MiB.
+        max_message_size: fields.read("max_message_size", |field| field.size(KIB, 512 * MIB))?,
+        management: fields
+            .read("management", |field| management(field, first_server, password.as_ref()))?,
         create: fields.read("create", create_exchanges)?,
         servers,
         password,
@@ -117,23 +126,25 @@ pub(super) fn rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, ConfigError>
     })
 }
 
-/// `username` and `password` replace those of the URLs.
+/// Parses `url`, which is one URL or a list. The sink's `username` and a fixed `password` replace those in each URL.
 fn servers(
     url: &Field<'_>,
     fields: &Fields<'_>,
     password: Option<&PasswordSource>,
 ) -> Result<Vec<AmqpUrl>, ConfigError> {
-    let text = |field: &Field<'_>| {
+    // SASL PLAIN uses a NUL byte to separate the username from the password, so neither may contain one.
+    let parse_username = |field: &Field<'_>| {
         field.valid_text("must not contain a NUL byte", |text| !text.contains('\0'))
     };
-    let username = fields.read("username", text)?;
-    if let (Some(PasswordSource::Fixed(secret)), Some(field)) = (password, fields.get("password")) {
-        // SASL PLAIN has one between user and password.
-        if secret.expose().contains('\0') {
-            return Err(field.invalid("must not contain a NUL byte"));
-        }
+    let username = fields.read("username", parse_username)?;
+    if let Some(PasswordSource::Fixed(secret)) = password
+        && let Some(field) = fields.get("password")
+        && secret.expose().contains('\0')
+    {
+        return Err(field.invalid("must not contain a NUL byte"));
     }
-    let server = |item: &Field<'_>| {
+
+    let parse_server = |item: &Field<'_>| {
         let url = AmqpUrl::parse(&item.text()?).map_err(|error| item.invalid(&error))?;
         Ok(AmqpUrl {
             username: username.clone().unwrap_or(url.username),
@@ -144,10 +155,10 @@ fn servers(
             ..url
         })
     };
-    url.one_or_more().iter().map(server).collect()
+    url.one_or_more().iter().map(parse_server).collect()
 }
 
-/// AMQP has whole seconds, in two bytes.
+/// Parses the heartbeat timeout, which AMQP transmits as a 16-bit number of seconds.
 fn heartbeat(field: &Field<'_>) -> Result<Duration, ConfigError> {
     let heartbeat = field.duration(SECOND)?;
     if heartbeat.subsec_nanos() > 0 || heartbeat.as_secs() > u64::from(u16::MAX) {
@@ -156,31 +167,33 @@ fn heartbeat(field: &Field<'_>) -> Result<Duration, ConfigError> {
     Ok(heartbeat)
 }
 
-/// User and password are those of the server, unless it has its own.
+/// Parses `management`. The username defaults to that of `server`. The password defaults to `sink_password`, and then
+/// to that of `server`.
 fn management(
     field: &Field<'_>,
     server: &AmqpUrl,
-    of_server: Option<&PasswordSource>,
+    sink_password: Option<&PasswordSource>,
 ) -> Result<ManagementConfig, ConfigError> {
     let fields = field.fields(&["url", "username", "password", "password_command"])?;
     let url = fields.need("url")?;
     let text = url.text()?;
-    let place = ["http://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme));
-    let place = place.unwrap_or_default().trim_end_matches('/');
-    // It may be a password, and is not repeated.
-    if place.contains('@') {
+    let after_scheme = ["http://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    let after_scheme = after_scheme.unwrap_or_default().trim_end_matches('/');
+    // The error does not quote the URL, because the text before `@` may be a password.
+    if after_scheme.contains('@') {
         return Err(
             url.invalid("must not contain `@`: set credentials with `username` and `password`")
         );
     }
-    if place.is_empty() || place.contains(['?', '#', ' ']) {
+    if after_scheme.is_empty() || after_scheme.contains(['?', '#', ' ']) {
         return Err(url.invalid("must be a URL such as `http://localhost:15672`"));
     }
+
     Ok(ManagementConfig {
         url: text.trim_end_matches('/').to_owned(),
         username: fields.read("username", Field::text)?.unwrap_or_else(|| server.username.clone()),
         password: password(&fields)?
-            .or_else(|| of_server.cloned())
+            .or_else(|| sink_password.cloned())
             .unwrap_or_else(|| PasswordSource::Fixed(server.password.clone())),
     })
 }

@@ -1,4 +1,5 @@
-//! Bounds the memory of a configuration's regular expressions: a repetition such as `\w{100}` compiles to megabytes.
+//! Compiles and caches the regular expressions of one configuration file, and limits their total memory. The limit is
+//! needed because a repetition such as `\w{100}` compiles to megabytes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -6,52 +7,62 @@ use std::collections::HashMap;
 use regex::{Error, Regex, RegexBuilder};
 use tracing::warn;
 
+use super::field::{KIB, MIB};
 use super::pattern::with_whole;
 
-/// An expression of up to this compiled size is ordinary, and a file may have thousands.
-const ORDINARY: usize = 256 << 10;
+/// An expression of up to this compiled size does not count toward the total, so a file may have thousands of them.
+const ORDINARY: usize = 256 * KIB;
 
-/// The next power of two above the crate's own limit for one expression.
-const MAX_SINGLE: usize = 16 << 20;
+/// The largest size limit to try for one expression. It is the next power of two above the `regex` crate's default.
+const MAX_SINGLE: usize = 16 * MIB;
 
-/// What the larger ones may take together, each rounded up to a power of two: without a warning, and at most.
-const ADVISED_TOTAL: usize = 64 << 20;
-const MAX_TOTAL: usize = 1 << 30;
+/// The total size of the large expressions above which a warning is logged.
+const ADVISED_TOTAL: usize = 64 * MIB;
+
+/// The total size of the large expressions above which the configuration is rejected.
+const MAX_TOTAL: usize = 1024 * MIB;
 
 const FIX: &str =
     "write `+` instead of a count such as `{1,100}`, or `[A-Za-z0-9_]` instead of `\\w`";
 
-/// The expressions of one file. Equal ones share their compiled form.
+/// The compiled expressions of one file. Equal patterns are compiled and counted only once.
 #[derive(Default)]
 pub(super) struct Regexes {
+    /// The anchored and the unanchored form of each expression, by its pattern.
     compiled: RefCell<HashMap<String, [Regex; 2]>>,
+    /// The total size of the expressions above [`SMALL_REGEX_BYTES`], each rounded up to a power of two.
     total: Cell<usize>,
 }
 
 impl Regexes {
-    /// Like [`super::pattern::compile`], within the limit.
+    /// Returns `[anchored, unanchored]` for `pattern`, of which the first matches only an entire text. Fails if the
+    /// pattern is invalid, or would take the total above [`MAX_TOTAL_BYTES`].
     pub(super) fn get(&self, pattern: String) -> Result<[Regex; 2], String> {
         if let Some(known) = self.compiled.borrow().get(&pattern) {
             return Ok(known.clone());
         }
-        let (part, size) = measured(&pattern);
-        let both = with_whole(&pattern, part)?;
-        let total = self.total.get() + if size > ORDINARY { size } else { 0 };
+        let (unanchored, size) = measured(&pattern);
+        let both_forms = with_whole(&pattern, unanchored)?;
+
+        let previous_total = self.total.get();
+        let total = if size > ORDINARY { previous_total + size } else { previous_total };
         if total > MAX_TOTAL {
-            let limit = MAX_TOTAL >> 20;
+            let limit = MAX_TOTAL / MIB;
             return Err(format!(
                 "takes the file's large regular expressions above {limit} MiB; {FIX}"
             ));
         }
-        if self.total.replace(total) <= ADVISED_TOTAL && total > ADVISED_TOTAL {
-            warn!(fix = FIX, "regular expressions take more than {} MiB", ADVISED_TOTAL >> 20);
+        self.total.set(total);
+        if previous_total <= ADVISED_TOTAL && total > ADVISED_TOTAL {
+            warn!(fix = FIX, "regular expressions take more than {} MiB", ADVISED_TOTAL / MIB);
         }
-        self.compiled.borrow_mut().insert(pattern, both.clone());
-        Ok(both)
+        self.compiled.borrow_mut().insert(pattern, both_forms.clone());
+        Ok(both_forms)
     }
 }
 
-/// The expression, and a bound of its size. The crate reports only whether a size is exceeded.
+/// Compiles `pattern`, and returns the result with an upper bound of its size in bytes. The `regex` crate reports only
+/// whether a size limit is exceeded, so the limit is doubled until the expression fits.
 fn measured(pattern: &str) -> (Result<Regex, Error>, usize) {
     let mut size = ORDINARY;
     loop {
@@ -68,6 +79,7 @@ mod tests {
 
     #[test]
     fn only_distinct_large_expressions_count() {
+        // There is room for exactly one expression of the size of `\w{8}`. `Order\w+` is small.
         let regexes = Regexes { total: Cell::new(MAX_TOTAL - 2 * ORDINARY), ..Regexes::default() };
         for pattern in [r"\w{8}", r"\w{8}", r"Order\w+"] {
             regexes.get(pattern.to_owned()).unwrap();

@@ -1,4 +1,5 @@
-//! The top level of the file.
+//! Parses the top level of the configuration file into a [`Config`]. It calls the parser of each section, and then
+//! derives the settings that depend on several sections.
 
 use std::time::Duration;
 
@@ -8,7 +9,10 @@ use super::{
     monitor, parking, route, show, sink, source,
 };
 
-/// Reads the whole file.
+/// The relay's `application_name` is `pgoutbox:<name>`, which PostgreSQL truncates to 63 bytes.
+const MAX_NAME_BYTES: usize = 54;
+
+/// Parses the whole file. The caller fills in `file`, `shard_flag`, `watched_files` and `likely_mistakes`.
 pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
     let fields = root.fields(&[
         "name",
@@ -25,18 +29,24 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         "monitor",
         "alerts",
     ])?;
+
+    // The YAML is a placeholder, with which `config validate` continues if the source is missing or invalid.
     let source = fields.require(
         "source",
         "{postgres: {url: postgres://unset@unset/unset, slot: unset}}",
         source::source,
     )?;
+    // Only Cassandra has a consumer group. It always stores its position, whereas PostgreSQL needs `slot` for that.
     let is_cassandra = source.group().is_some();
-    let has_slot = source.postgres().is_none_or(|it| it.slot.is_some());
-    let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |f| sink::sinks(f, has_slot))?;
-    let unmatched =
+    let has_durable_position = source.postgres().is_none_or(|it| it.slot.is_some());
+    let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |field| {
+        sink::sinks(field, has_durable_position)
+    })?;
+    let on_unmatched_choices =
         [("park", OnUnmatched::Park), ("halt", OnUnmatched::Halt), ("drop", OnUnmatched::Drop)];
-    let halt = [("stay", OnHalt::Stay), ("exit", OnHalt::Exit)];
+    let on_halt_choices = [("stay", OnHalt::Stay), ("exit", OnHalt::Exit)];
     let http = fields.read_or("http", "{}", http::http)?;
+
     let mut config = Config {
         name: fields.read_or("name", "pgoutbox", name)?,
         routes: route::routes(
@@ -44,12 +54,14 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
             &sinks,
             if is_cassandra { &route::CASSANDRA } else { &route::POSTGRES },
         )?,
-        on_unmatched: fields.read_or("on_unmatched", "park", |f| f.choice(&unmatched))?,
-        parking: fields.read_or("parking", "{}", |f| parking::parking(f, is_cassandra))?,
-        on_halt: fields.read_or("on_halt", "stay", |f| f.choice(&halt))?,
+        on_unmatched: fields
+            .read_or("on_unmatched", "park", |field| field.choice(&on_unmatched_choices))?,
+        parking: fields.read_or("parking", "{}", |field| parking::parking(field, is_cassandra))?,
+        on_halt: fields.read_or("on_halt", "stay", |field| field.choice(&on_halt_choices))?,
         max_rate: fields.read("max_rate", Field::count)?,
         max_delay: fields.read_or("max_delay", "40ms", max_delay)?,
-        grace_period: fields.read_or("grace_period", "25s", |f| f.duration(Duration::ZERO))?,
+        grace_period: fields
+            .read_or("grace_period", "25s", |field| field.duration(Duration::ZERO))?,
         http_listen: http.listen,
         pod_ip: http::pod_ip(root)?,
         http_token: http.token,
@@ -63,38 +75,46 @@ pub(super) fn config(root: &Field<'_>) -> Result<Config, ConfigError> {
         shown: String::new(),
         likely_mistakes: Vec::new(),
         source,
+        // A sink has no settings only if `config validate` has continued after an error in it.
         sinks: sinks
             .into_iter()
             .map(|(name, sink)| (name, sink.unwrap_or(SinkConfig::Null)))
             .collect(),
     };
+
     match &mut config.source {
         SourceConfig::Postgres(source) => {
+            // The reader's automatic batching delay counts toward `max_delay`.
             if source.batches_adaptively {
                 source.gather = source.gather.min(config.max_delay);
             }
+            // Kafka Connect's encodings depend on how each column is declared.
             source.needs_declarations =
                 config.routes.iter().any(|route| route.message.converters.is_used());
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
+            // A sweep for late rows repeats events on purpose, so a receiver must not discard them as duplicates.
             source.marks_repeats = config.sinks.iter().any(|(_, sink)| sink.deduplicates());
         }
     }
-    config.move_port(0, config.source.sharding().port_offset);
+
+    // Shards that share a file listen on consecutive HTTP ports.
+    let previous_offset = 0;
+    config.move_port(previous_offset, config.source.sharding().port_offset);
     config.alerts.rules.retain(|rule| rule.metric.applies(is_cassandra));
     Ok(Config { shown: show::show(root), ..config })
 }
 
 fn max_delay(field: &Field<'_>) -> Result<Duration, ConfigError> {
     let delay = field.duration(Duration::ZERO)?;
-    (delay <= Duration::from_secs(1))
-        .then_some(delay)
-        .ok_or_else(|| field.invalid("must be at most 1s"))
+    if delay > Duration::from_secs(1) {
+        return Err(field.invalid("must be at most 1s"));
+    }
+    Ok(delay)
 }
 
-/// `application_name` is `pgoutbox:<name>`, and PostgreSQL cuts it at 63 bytes.
 fn name(field: &Field<'_>) -> Result<String, ConfigError> {
-    let must = "must be 1 to 54 letters, digits, `_`, `-` and `.`";
-    field.valid_text(must, |name| name.len() <= 54 && is_plain(name))
+    let requirement = "must be 1 to 54 letters, digits, `_`, `-` and `.`";
+    field.valid_text(requirement, |name| name.len() <= MAX_NAME_BYTES && is_plain(name))
 }

@@ -1,4 +1,9 @@
-//! `routes`.
+//! Parses `routes`. A route selects events by their columns, and gives them a sink, a destination and a message format.
+//! The router uses the first route that matches an event.
+//!
+//! Many settings are *templates*, such as `outbox.event.${aggregate_type}`, which are filled from the event's row. A
+//! template has its location in the file, or `Location::default()` if it is a default. In a message's headers and
+//! content, a template without a location is optional: the table may lack its columns.
 
 use super::condition::conditions;
 use super::field::{Field, Fields};
@@ -14,22 +19,24 @@ use super::{
 };
 use crate::schema::{RecordPart, Subjects};
 
-/// Headers are numbered by a byte; two are there by default, and a CloudEvent may bring some thirty.
+/// The maximum number of headers in a route. Headers are indexed by a `u8`, which must also cover the two default
+/// headers and about thirty CloudEvents attributes.
 const MAX_HEADERS: usize = 200;
 
-/// The router numbers them by 16 bits, and needs one number for itself.
+/// The router indexes routes by a `u16`, and reserves one value.
 const MAX_ROUTES: usize = 65_535;
 
-/// What a route omits, by source.
+/// The defaults of a route that depend on the source database.
 pub(super) struct RouteDefaults {
-    /// The topic or exchange.
+    /// The template of the topic or exchange.
     destination: &'static str,
-    /// Each with its template.
+    /// The name and the template of each default header.
     headers: [(&'static str, &'static str); 2],
+    /// The column that holds additional headers, if there is one by default.
     headers_from: Option<&'static str>,
 }
 
-/// As EventRouter has them.
+/// The defaults for PostgreSQL, which follow Debezium's outbox `EventRouter`.
 pub(super) const POSTGRES: RouteDefaults = RouteDefaults {
     destination: "outbox.event.${aggregate_type}",
     headers: [("id", "${id}"), ("eventType", "${event_type}")],
@@ -42,7 +49,7 @@ pub(super) const CASSANDRA: RouteDefaults = RouteDefaults {
     headers_from: Some("headers"),
 };
 
-/// The keys of a route, but for those of its [`message`], its conditions and its destination.
+/// The YAML keys of a route, other than `match`, `drop`, `sink`, [`DESTINATION_KEYS`] and [`message::KEYS`].
 const KEYS: [&str; 10] = [
     "key",
     "headers",
@@ -58,28 +65,33 @@ const KEYS: [&str; 10] = [
 
 #[derive(Clone, Debug)]
 pub struct RouteConfig {
-    /// Which events: all of these must hold; empty matches all.
+    /// The conditions that an event must all satisfy. An empty list matches every event.
     pub matches: Vec<Condition>,
-    /// Index into [`Config::sinks`](super::Config::sinks); without a meaning where the target is nowhere.
+    /// The index into [`Config::sinks`](super::Config::sinks). It has no meaning if the route drops its events.
     pub sink: usize,
+    /// The templates of the destination and the key, or `Nowhere` if the route drops its events.
     pub target: TargetConfig,
-    /// The default ones, `id` and `eventType`, come first, unless the file has others of their names or `null`.
+    /// The name and the template of each header. The default headers come first, unless the file sets them to `null`.
     pub headers: Vec<(String, TemplateText)>,
-    /// The column of a JSON object whose members are headers, too.
+    /// The column that holds a JSON object whose members become additional headers.
     pub headers_from: Option<TemplateText>,
     pub message: MessageConfig,
-    /// Whose id goes in front of the value.
+    /// The registered schema whose ID is prepended to an already encoded value.
     pub schema: Option<SchemaConfig>,
+    /// The Avro encodings, at most one each for the key and the value.
     pub avro: Vec<AvroConfig>,
+    /// The schema against which payloads are validated.
     pub json_schema: Option<JsonSchemaConfig>,
-    /// The column with the writer's trace context. An optional one has no location.
+    /// The column with the writer's OpenTelemetry trace context. If it is optional, its template has no location.
     pub trace_context: Option<TemplateText>,
+    /// What to do with an event that the destination rejects.
     pub refused: Refused,
-    /// `unroutable: drop`: events for which RabbitMQ has no bound queue are discarded.
+    /// Whether to discard the events for which RabbitMQ has no bound queue (`unroutable: drop`).
     pub drops_unroutable: bool,
 }
 
 impl RouteConfig {
+    /// Returns a route that drops the events that satisfy `matches`.
     fn dropping(matches: Vec<Condition>) -> Self {
         Self {
             matches,
@@ -97,12 +109,13 @@ impl RouteConfig {
         }
     }
 
-    /// Whether it may take events of this table, given as `schema.table`.
+    /// Whether the route's conditions on the table name accept `table`, which is given as `schema.table`.
     pub fn takes_table(&self, table: &str) -> bool {
-        let mut for_table = self.matches.iter().filter(|condition| condition.is_for_table());
-        for_table.all(|condition| condition.accepts.accepts(table.as_bytes()))
+        let mut table_conditions = self.matches.iter().filter(|condition| condition.is_for_table());
+        table_conditions.all(|condition| condition.accepts.accepts(table.as_bytes()))
     }
 
+    /// Returns the Avro encoding of the key or of the value, if it has one.
     pub fn avro(&self, part: RecordPart) -> Option<&AvroConfig> {
         self.avro.iter().find(|it| it.part == part)
     }
@@ -114,32 +127,35 @@ impl RouteConfig {
 
     /// Whether a new version or subject in a registry can change the route's schemas.
     pub fn follows_registry(&self) -> bool {
-        self.avro.iter().any(AvroConfig::follows_registry)
-            || self
-                .json_schema
-                .as_ref()
-                .is_some_and(|it| matches!(it.registered, Some((_, _, None))))
+        let uses_latest_json_schema = self
+            .json_schema
+            .as_ref()
+            .and_then(|schema| schema.registered.as_ref())
+            .is_some_and(|(_registry, _subject, pinned_version)| pinned_version.is_none());
+        self.avro.iter().any(AvroConfig::follows_registry) || uses_latest_json_schema
     }
 
-    /// Its loaded schemas.
+    /// Returns the JSON and Avro schemas that have been loaded for this route.
     pub fn subjects(&self) -> impl Iterator<Item = &Subjects> {
         let json = self.json_schema.iter().filter_map(|it| it.subjects.as_deref());
         json.chain(self.avro.iter().filter_map(|it| it.subjects.as_deref()))
     }
 
-    /// Where events go that were refused for good, if not only to the table.
+    /// Returns the destination for dead letters, if the route sends them somewhere instead of only storing them.
     pub fn dead_letter(&self) -> Option<&TargetConfig> {
         if let Refused::DeadLetter(target) = &self.refused { target.as_ref() } else { None }
     }
 
-    /// The roles and columns that it cannot do without, what refers to each, and whether it decides
-    /// where an event goes.
+    /// Returns the roles and columns that a table must have for this route. Each item has the name, the location of the
+    /// setting that uses it, and whether its value decides the event's route or destination.
     pub fn names(&self) -> impl Iterator<Item = (&str, Location, bool)> {
         let dead_letter = self.dead_letter().map(TargetConfig::templates).unwrap_or_default();
         let dead_letter = dead_letter.into_iter().map(|(template, _)| (template, false));
         let conditions = self.matches.iter().filter(|condition| !condition.is_for_table());
-        let conditions = conditions.map(|it| (it.column.as_str(), it.location, true));
-        // A table may lack the column of a default header or attribute.
+        let conditions =
+            conditions.map(|condition| (condition.column.as_str(), condition.location, true));
+
+        // Headers and content never decide the destination. Their templates are optional if they have no location.
         let headers = self
             .headers
             .iter()
@@ -148,15 +164,16 @@ impl RouteConfig {
             .chain(&self.trace_context);
         let contents = headers.chain(self.message.templates()).map(|template| (template, false));
         let contents = contents.filter(|(template, _)| template.location != Location::default());
+
         let templates = self.target.templates().into_iter().chain(dead_letter).chain(contents);
-        conditions.chain(templates.flat_map(|(template, decides)| {
-            template.names().map(move |name| (name, template.location, decides))
+        conditions.chain(templates.flat_map(|(template, decides_destination)| {
+            template.names().map(move |name| (name, template.location, decides_destination))
         }))
     }
 }
 
 impl RouteConfig {
-    /// The roles and columns that say which events it takes, and where each goes with what key.
+    /// Returns the roles and columns that decide whether an event matches, and its destination, key and partition.
     pub fn placing_names(&self) -> impl Iterator<Item = &str> {
         let conditions = self.matches.iter().filter(|condition| !condition.is_for_table());
         let target = self.target.templates().into_iter().map(|(template, _)| template);
@@ -164,21 +181,26 @@ impl RouteConfig {
         conditions.map(|condition| condition.column.as_str()).chain(templates)
     }
 
-    /// The header that has nothing but the event's id, if there is one.
+    /// Returns the name of a header whose value is exactly the event's ID, if there is one.
     pub fn id_header(&self) -> Option<&str> {
         let is_id = |template: &TemplateText| {
             matches!(&*template.parts, [TemplatePart::Placeholder(name, filters)]
                      if name == "id" && filters.is_empty())
         };
-        let own = self.headers.iter().find(|(_, template)| is_id(template));
-        let cloudevents = self.message.cloudevents.as_ref();
-        let attribute =
-            cloudevents.filter(|it| it.mode == CloudEventsMode::Headers(CloudEventsBinding::KAFKA));
-        own.map(|(name, _)| name.as_str()).or(attribute.map(|_| "ce_id"))
+        if let Some((name, _)) = self.headers.iter().find(|(_, template)| is_id(template)) {
+            return Some(name.as_str());
+        }
+
+        // In binary mode, the Kafka binding of CloudEvents has its own header for the ID.
+        let cloudevents = self.message.cloudevents.as_ref()?;
+        let uses_kafka_headers =
+            cloudevents.mode == CloudEventsMode::Headers(CloudEventsBinding::KAFKA);
+        uses_kafka_headers.then_some("ce_id")
     }
 }
 
-/// All routes in the file's order; without any, EventRouter's default to the only sink.
+/// Parses `routes` from the top level of the file. With a single sink, the key is optional, and defaults to one route
+/// that has only default settings.
 pub(super) fn routes(
     root: &Fields<'_>,
     sinks: &[DeclaredSink],
@@ -196,22 +218,26 @@ pub(super) fn routes(
     }
 }
 
+/// Parses the list of routes in file order, and rejects a route that follows one that matches every event.
 fn list(
     field: &Field<'_>,
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
     let mut routes: Vec<RouteConfig> = Vec::new();
-    let mut catch_all = None;
+    let mut catch_all_location = None;
     for item in field.list()? {
-        if let Some(Location { line, .. }) = catch_all {
-            let must = format!("is unreachable: the route on line {line} matches every event");
-            item.record(item.invalid(&must))?;
+        if let Some(Location { line, .. }) = catch_all_location {
+            let requirement =
+                format!("is unreachable: the route on line {line} matches every event");
+            item.record(item.invalid(&requirement))?;
         }
-        let errors = item.error_count();
+        let errors_before = item.error_count();
         let route = item.recover(|item| route(item, sinks, defaults))?;
         let matches_all = route.as_ref().is_some_and(|it| it.matches.is_empty());
-        catch_all = (matches_all && item.error_count() == errors).then_some(item.location);
+        // `config validate` continues after errors. A route may then lack conditions only because they were invalid.
+        let is_valid = item.error_count() == errors_before;
+        catch_all_location = (matches_all && is_valid).then_some(item.location);
         routes.extend(route);
     }
     match field.list()?.len() {
@@ -230,40 +256,48 @@ fn route(
         &[&["match", "drop", "sink"][..], &DESTINATION_KEYS, &KEYS, &message::KEYS].concat(),
     )?;
     let matches = fields.read("match", conditions)?.unwrap_or_default();
-    if fields.read("drop", |f| f.choice(&[("true", true), ("false", false)]))? == Some(true) {
+    let drops_events =
+        fields.read("drop", |field| field.choice(&[("true", true), ("false", false)]))?;
+    if drops_events.unwrap_or(false) {
         return dropping(&fields, matches);
     }
+
     let sink = match (fields.get("sink"), sinks) {
+        // A route need not name the only sink.
         (None, [_]) => 0,
         _ => sink(fields.need("sink")?, sinks)?,
     };
-    // An invalid sink has its own error.
-    let Some((name, Some(kind))) = sinks.get(sink) else {
+    // If the sink is invalid, `config validate` has already recorded its error, and continues with a dummy route.
+    let Some((sink_name, Some(sink_config))) = sinks.get(sink) else {
         return Ok(RouteConfig::dropping(matches));
     };
-    let message = message::message(&fields, kind)?;
-    if let (Some(schema), true) = (fields.get("schema"), message.is_structured()) {
-        let must = "cannot be combined with `cloudevents: {mode: structured}`, whose value must be \
-             plain JSON";
-        return Err(schema.invalid(must));
-    }
-    let target = target(&fields, name, kind, defaults.destination)?;
-    let avro = fields.read("avro", |field| avro(field, &target, &message))?.unwrap_or_default();
-    if let Some(schema) =
-        fields.get("schema").filter(|_| avro.iter().any(|it| it.part == RecordPart::Value))
+
+    let message = message::message(&fields, sink_config)?;
+    if let Some(schema) = fields.get("schema")
+        && message.is_structured()
     {
+        let requirement = "cannot be combined with `cloudevents: {mode: structured}`, whose value must be \
+             plain JSON";
+        return Err(schema.invalid(requirement));
+    }
+    let target = target(&fields, sink_name, sink_config, defaults.destination)?;
+    let avro = fields.read("avro", |field| avro(field, &target, &message))?.unwrap_or_default();
+    let has_avro_value = avro.iter().any(|encoding| encoding.part == RecordPart::Value);
+    if has_avro_value && let Some(schema) = fields.get("schema") {
         return Err(
             schema.invalid("cannot be combined with `avro.value`, which adds the schema ID itself")
         );
     }
+
     Ok(RouteConfig {
         matches,
         sink,
-        refused: refused(&fields, name, &target)?,
+        refused: refused(&fields, sink_name, &target)?,
         drops_unroutable: drops_unroutable(&fields, &target)?,
         target,
-        headers: fields.read_or("headers", "{}", |field| headers(field, kind, defaults))?,
+        headers: fields.read_or("headers", "{}", |field| headers(field, sink_config, defaults))?,
         headers_from: match (fields.get("headers_from"), defaults.headers_from) {
+            // `null` disables the default column.
             (Some(field), Some(_)) if field.is_null() => None,
             (_, Some(column)) => Some(fields.read_or("headers_from", column, Field::column)?),
             (_, None) => fields.read("headers_from", Field::column)?,
@@ -276,28 +310,32 @@ fn route(
     })
 }
 
+/// Parses a column name, or `{column: NAME, optional: true}`, whose template is made optional by removing its location.
 fn trace_context(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
         return field.column();
     }
     let fields = field.fields(&["column", "optional"])?;
     let column = fields.need("column")?.column()?;
-    let is_optional =
-        fields.read_or("optional", "false", |it| it.choice(&[("true", true), ("false", false)]))?;
+    let is_optional = fields
+        .read_or("optional", "false", |field| field.choice(&[("true", true), ("false", false)]))?;
     Ok(if is_optional { TemplateText { location: Location::default(), ..column } } else { column })
 }
 
-/// A route that drops what it takes; anything that tells of a destination contradicts that.
+/// Builds a route with `drop: true`, and rejects any key that describes a destination or a message.
 fn dropping(fields: &Fields<'_>, matches: Vec<Condition>) -> Result<RouteConfig, ConfigError> {
-    let mut others = ["sink"].into_iter().chain(DESTINATION_KEYS).chain(KEYS).chain(message::KEYS);
-
-    if let Some((key, field)) = others.find_map(|key| Some((key, fields.get(key)?))) {
-        let message = format!("`{key}` cannot be combined with `drop: true`");
-        return Err(ConfigError::invalid(field.key_location, message));
+    let delivery_keys =
+        ["sink"].into_iter().chain(DESTINATION_KEYS).chain(KEYS).chain(message::KEYS);
+    for key in delivery_keys {
+        if let Some(field) = fields.get(key) {
+            let message = format!("`{key}` cannot be combined with `drop: true`");
+            return Err(ConfigError::invalid(field.key_location, message));
+        }
     }
     Ok(RouteConfig::dropping(matches))
 }
 
+/// Returns the index of the sink that `field` names.
 fn sink(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError> {
     if field.is_list() {
         let message = "a route can have only one sink: to deliver to another, run a second relay with its \
@@ -310,15 +348,16 @@ fn sink(field: &Field<'_>, sinks: &[DeclaredSink]) -> Result<usize, ConfigError>
     names().position(|known| known == name).ok_or_else(unknown)
 }
 
-/// The default ones first, whatever the file makes of them; `null` leaves one out.
+/// Parses `headers` into names and templates. The default headers come first, even if the file overrides their
+/// templates. Setting one to `null` removes it.
 fn headers(
     field: &Field<'_>,
     sink: &SinkConfig,
     defaults: &RouteDefaults,
 ) -> Result<Vec<(String, TemplateText)>, ConfigError> {
-    let named = field.named()?;
+    let entries = field.named()?;
     let fields = field.open()?;
-    if named.len() > MAX_HEADERS {
+    if entries.len() > MAX_HEADERS {
         return Err(field.invalid(&format!("can have at most {MAX_HEADERS} headers")));
     }
     let mut headers = Vec::new();
@@ -328,7 +367,7 @@ fn headers(
         }
         headers.push((name.to_owned(), fields.read_or(name, template, Field::template)?));
     }
-    for (name, header) in named {
+    for (name, header) in entries {
         if !sink.allows_header(name) {
             return Err(header
                 .invalid("has a name that is invalid, or reserved for the sink's own settings"));

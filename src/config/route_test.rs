@@ -1,4 +1,5 @@
-//! The file of `pgoutbox config test`: sample rows, and the messages that they must become (docs/testing.md).
+//! Parses the test file of `pgoutbox config test`, which `admin::route_test` runs. Each test has a sample row and
+//! expectations about the message that the routes must build from it. docs/testing.md describes the format.
 
 use std::path::{Path, PathBuf};
 
@@ -10,31 +11,36 @@ use super::field::{Field, Fields, Yaml};
 use super::sink::DESTINATION_KEYS;
 use super::{ConfigError, Location, read_file, text, yaml};
 
+/// The keys that `expect` allows, besides those that name a destination.
 const EXPECTED: [&str; 6] = ["outcome", "sink", "key", "partition", "headers", "value"];
+/// The valid values of `expect.outcome`. They map to `()`, because they are only validated here.
 const OUTCOMES: [(&str, ()); 3] = [("delivered", ()), ("dropped", ()), ("undeliverable", ())];
 
 #[derive(Debug)]
 pub struct RouteTest {
     pub name: String,
     pub location: Location,
+    /// The outbox table that the row belongs to, if the test names one.
     pub table: Option<String>,
+    /// The column values of the sample row.
     pub row: Vec<Sample>,
-    /// The PostgreSQL type of some columns.
+    /// The declared PostgreSQL types, each as a column name and a type name. Those of the test precede those of the file.
     pub types: Vec<Sample>,
-    /// A header is named `headers.NAME`.
+    /// The expected properties of the message, such as `topic`. A header has the name `headers.NAME`.
     pub expected: Vec<Sample>,
 }
 
-/// A named value of the file. Nothing in it is expanded.
+/// One entry of a map in the test file, such as a column and its value. `${…}` is not expanded in it.
 #[derive(Clone, Debug)]
 pub struct Sample {
     pub name: String,
     pub location: Location,
-    /// `None` for null.
+    /// The value as text, which is JSON for a map or a list. It is `None` for `null`.
     pub text: Option<String>,
     pub kind: SampleKind,
 }
 
+/// The type of a value, as its YAML syntax implies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SampleKind {
     Text,
@@ -49,8 +55,9 @@ pub fn load(path: &Path) -> Result<Vec<RouteTest>, ConfigError> {
 }
 
 pub fn parse(text: &str) -> Result<Vec<RouteTest>, ConfigError> {
-    let expander = Expander::new(&|_| None, &text::read_verbatim, PathBuf::new());
-    let root = yaml::parse(text, &expander)?;
+    // The YAML parser needs a context, although this file uses no environment variables or other files.
+    let context = Expander::new(&|_| None, &text::read_verbatim, PathBuf::new());
+    let root = yaml::parse(text, &context)?;
     let file = root.fields(&["types", "tests"])?;
     let tests = file.need("tests")?;
     if tests.list()?.is_empty() {
@@ -59,6 +66,7 @@ pub fn parse(text: &str) -> Result<Vec<RouteTest>, ConfigError> {
     tests.list()?.iter().map(|item| test(item, &file)).collect()
 }
 
+/// Parses one item of `tests`. `file` is the top level of the file, whose `types` apply to all tests.
 fn test(item: &Field<'_>, file: &Fields<'_>) -> Result<RouteTest, ConfigError> {
     let fields = item.fields(&["name", "table", "types", "row", "expect"])?;
     Ok(RouteTest {
@@ -72,13 +80,17 @@ fn test(item: &Field<'_>, file: &Fields<'_>) -> Result<RouteTest, ConfigError> {
     })
 }
 
+/// Parses `expect` into a flat list, in which each header is an entry of its own.
 fn expected(field: &Field<'_>) -> Result<Vec<Sample>, ConfigError> {
     let fields = field.fields(&[&EXPECTED[..], &DESTINATION_KEYS].concat())?;
+    // This only validates the outcome. It is stored as text, like the other expectations.
     fields.read("outcome", |it| it.choice(&OUTCOMES))?;
     let mut expected = samples(field)?;
     expected.retain(|it| it.name != "headers");
     let headers = fields.read_or("headers", "{}", samples)?.into_iter();
-    expected.extend(headers.map(|it| Sample { name: format!("headers.{}", it.name), ..it }));
+    expected.extend(
+        headers.map(|header| Sample { name: format!("headers.{}", header.name), ..header }),
+    );
     if expected.is_empty() {
         Err(field.invalid("must contain an expectation, such as `topic`"))
     } else {
@@ -90,8 +102,11 @@ fn samples(map: &Field<'_>) -> Result<Vec<Sample>, ConfigError> {
     let sample = |(name, field): (&str, &Field<'_>)| Sample {
         name: name.to_owned(),
         location: field.location,
-        text: (!field.is_null())
-            .then(|| field.scalar().map_or_else(|_| jsonb(field), str::to_owned)),
+        text: match &field.yaml {
+            Yaml::Null => None,
+            Yaml::Scalar { text, .. } => Some(text.clone()),
+            Yaml::List(_) | Yaml::Map(_) => Some(jsonb(field)),
+        },
         kind: kind(field),
     };
     Ok(map.named()?.into_iter().map(sample).collect())
@@ -100,22 +115,24 @@ fn samples(map: &Field<'_>) -> Result<Vec<Sample>, ConfigError> {
 fn kind(field: &Field<'_>) -> SampleKind {
     match &field.yaml {
         Yaml::List(_) | Yaml::Map(_) => SampleKind::Json,
-        // Without quotes.
-        Yaml::Scalar { text, verbatim } if *verbatim == Some(field.location) => match text.as_str()
-        {
-            "true" | "false" => SampleKind::Boolean,
-            _ if text.parse::<f64>().is_ok()
-                && serde_json::from_str::<IgnoredAny>(text).is_ok() =>
-            {
-                SampleKind::Number
+        // Only an unquoted scalar can be a boolean or a number. Its text starts exactly where the value does.
+        Yaml::Scalar { text, verbatim: text_start } if *text_start == Some(field.location) => {
+            match text.as_str() {
+                "true" | "false" => SampleKind::Boolean,
+                // A number must also be valid JSON, which excludes `inf` and `007`.
+                _ if text.parse::<f64>().is_ok()
+                    && serde_json::from_str::<IgnoredAny>(text).is_ok() =>
+                {
+                    SampleKind::Number
+                }
+                _ => SampleKind::Text,
             }
-            _ => SampleKind::Text,
-        },
+        }
         Yaml::Null | Yaml::Scalar { .. } => SampleKind::Text,
     }
 }
 
-/// As PostgreSQL prints `jsonb`: with spaces, and shorter keys first.
+/// Formats the value as PostgreSQL prints `jsonb`: with spaces after separators, and with shorter keys first.
 fn jsonb(field: &Field<'_>) -> String {
     match &field.yaml {
         Yaml::Null => "null".to_owned(),
