@@ -1,4 +1,8 @@
-//! Cassandra as a backend of the relay. docs/internals/cassandra.md explains the rules.
+//! Implements the relay's backend for an outbox table in Cassandra, and the operations that commands run on it.
+//!
+//! The table's partition key is a topic, a partition number and a *bucket*, which is usually a minute. Within a bucket,
+//! rows are ordered by their *offset*, a time-based UUID. A relay holds a lease and scans the buckets minute by minute.
+//! It later *sweeps* them again for rows that arrived late. docs/internals/cassandra.md explains the rules.
 //!
 //! Each module uses only those above it.
 

@@ -1,4 +1,7 @@
-//! `pgoutbox wait`: tells from the stored state whether everything committed before a moment is delivered.
+//! Waits until every event that was committed before a *cutoff* is delivered, for `pgoutbox wait`.
+//!
+//! The cutoff is the start of the command. The command polls the stored state and the slot, and never contacts the relay.
+//! An *obstacle* is a message that says what is not delivered yet. A problem that waiting cannot solve is a failure.
 
 mod diagnosis;
 
@@ -25,90 +28,109 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes};
 
 const APPLICATION_NAME: &str = "pgoutbox wait";
-/// Between two checks, plus the time that the last one took.
+/// The minimum time between two checks. The duration of the last check is added, to limit the load on the database.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The first check may take this long even if the command's timeout is shorter.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub enum Waited {
     Delivered,
     TimedOut {
-        /// What is not delivered.
+        /// The obstacle that the last check found.
         obstacle: String,
         /// The index of the lagging relay among the selected shards.
         shard: usize,
     },
 }
 
-/// The events to wait for.
+/// The events to wait for. Each backend has its own implementation.
 pub(super) trait DeliveryTarget {
-    /// Why some are not delivered yet. Fails if waiting would not help.
+    /// Returns why some events are not delivered yet, or `None` if all are. Fails if waiting would not help.
     async fn obstacle(&mut self) -> Result<Option<String>, Failure>;
 
-    /// The selected shard that the last obstacle refers to.
+    /// Returns the index, among the selected shards, of the one that the last obstacle refers to.
     fn lagging_shard(&self) -> usize {
         0
     }
 }
 
-/// Everything that PostgreSQL had committed at one moment.
+/// The events that PostgreSQL had committed at the cutoff.
 struct Committed {
     session: RenewedSession,
+    /// Each selected shard's configuration, and the search for its unprocessed rows from before the cutoff.
     shards: Vec<(PostgresConfig, CommittedRows)>,
     lagging_shard: usize,
-    /// Empty once the events that were due at the call are in their outboxes.
+    /// The schedule tables. This is emptied once the events that were due at the cutoff are in their outboxes.
     schedules: Vec<ScheduleTable>,
+    /// The cutoff as a snapshot.
     progress: Progress,
+    /// The cutoff on the server's clock.
     time: Timestamp,
-    /// `None` until a shard needs it: polling calls no WAL function.
+    /// The cutoff as a WAL position. It is `None` until a shard needs it, because polling must call no WAL function.
     wal_end: Option<Lsn>,
 }
 
-pub async fn wait(config: &Config, limit: Duration) -> Result<Waited, Failure> {
+/// Waits until all events that are committed by now are delivered, or `timeout` has passed.
+pub async fn wait(config: &Config, timeout: Duration) -> Result<Waited, Failure> {
     match &config.source {
         SourceConfig::Postgres(source) => {
-            until_delivered(Committed::until_now(&config.for_postgres(source)).await?, limit).await
+            until_delivered(Committed::until_now(&config.for_postgres(source)).await?, timeout)
+                .await
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            until_delivered(super::cassandra::WrittenRows::until_now(config, source).await?, limit)
-                .await
+            until_delivered(
+                super::cassandra::WrittenRows::until_now(config, source).await?,
+                timeout,
+            )
+            .await
         }
     }
 }
 
-/// The failure for `count` undeliverable events, of which `first` is the oldest.
-pub(super) fn undeliverable(count: u64, first: &str, reason: Option<&str>) -> Failure {
+/// Returns the failure for `count` undeliverable events. `first_id` and `reason` describe the oldest of them.
+pub(super) fn undeliverable(count: u64, first_id: &str, reason: Option<&str>) -> Failure {
     let reason = reason.map(|it| format!(": {it}")).unwrap_or_default();
     let events = counted(count, "parked or dead-lettered event");
-    Failure::fixable(format!("{events} cannot be delivered, starting with `{first}`{reason}"))
+    Failure::fixable(format!("{events} cannot be delivered, starting with `{first_id}`{reason}"))
         .fix(format!("`{PARKED_LIST}`"))
 }
 
 async fn until_delivered(
     mut target: impl DeliveryTarget,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<Waited, Failure> {
-    // Even a limit of zero gets one answer.
-    let deadline = Instant::now() + limit;
-    let mut latest = None;
+    // Even with a timeout of zero, the loop runs one check.
+    let deadline = Instant::now() + timeout;
+    let mut last_obstacle = None;
     while let began = Instant::now()
-        && (began < deadline || latest.is_none())
+        && (began < deadline || last_obstacle.is_none())
     {
-        let patience =
-            if latest.is_some() { deadline } else { deadline.max(began + Duration::from_secs(10)) };
-        latest = Some(match timeout_at(patience, target.obstacle()).await {
+        let check_deadline = if last_obstacle.is_some() {
+            deadline
+        } else {
+            deadline.max(began + FIRST_CHECK_TIMEOUT)
+        };
+        last_obstacle = Some(match timeout_at(check_deadline, target.obstacle()).await {
             Ok(Ok(None)) => return Ok(Waited::Delivered),
             Ok(Ok(Some(obstacle))) => obstacle,
             Ok(Err(failure)) if failure.class() == Class::Transient => failure.to_string(),
             Ok(Err(failure)) => return Err(failure),
-            Err(_) => latest.unwrap_or_else(|| "the database does not respond".to_owned()),
+            Err(_) => last_obstacle.unwrap_or_else(|| "the database does not respond".to_owned()),
         });
-        sleep((PAUSE + began.elapsed()).min(deadline.saturating_duration_since(Instant::now())))
-            .await;
+
+        let interval = PAUSE + began.elapsed();
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        sleep(interval.min(remaining)).await;
     }
-    Ok(Waited::TimedOut { obstacle: latest.unwrap_or_default(), shard: target.lagging_shard() })
+    Ok(Waited::TimedOut {
+        obstacle: last_obstacle.unwrap_or_default(),
+        shard: target.lagging_shard(),
+    })
 }
 
 impl Committed {
+    /// Connects, and takes the present moment as the cutoff.
     async fn until_now(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         if config.source.slot.is_none() {
             return Err(Failure::configuration("`wait` requires `source.postgres.slot`"));
@@ -127,11 +149,13 @@ impl Committed {
                 SourceMode::Wal => Some(flushed_wal_end(&session).await?),
                 SourceMode::Table => None,
             },
+            // `None` selects the default renewal interval.
             session: RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renew_after(None)),
         })
     }
 
-    /// Why events that were due at the call are not in the outbox yet. Once they are, the target advances past their move.
+    /// Returns an obstacle while events that were due at the cutoff are still in a schedule table. Once all have moved
+    /// to their outboxes, it advances the cutoff to the present, so that the wait includes their new rows.
     async fn unmoved(&mut self) -> Result<Option<String>, Failure> {
         let session = self.session.get().await?;
         for table in &self.schedules {
@@ -140,9 +164,8 @@ impl Committed {
             }
             let status = table.status(session).await?;
             return match status.error() {
-                Some((cause, fix)) => {
-                    Err(fix.into_iter().fold(Failure::fixable(cause), Failure::fix))
-                }
+                Some((cause, Some(fix))) => Err(Failure::fixable(cause).fix(fix)),
+                Some((cause, None)) => Err(Failure::fixable(cause)),
                 None => Ok(Some(
                     status
                         .delay()
@@ -150,22 +173,25 @@ impl Committed {
                 )),
             };
         }
+
         self.progress = Progress::now(session).await?;
-        self.shards
-            .iter_mut()
-            .for_each(|(_, rows)| *rows = CommittedRows::new(self.progress.clone()));
+        for (_, rows) in &mut self.shards {
+            *rows = CommittedRows::new(self.progress.clone());
+        }
         self.time = current_horizon(session).await?.time;
         self.wal_end = None;
         self.schedules = Vec::new();
         Ok(None)
     }
 
+    /// Checks the schedule tables and then every shard, and returns the first obstacle.
     async fn check(&mut self) -> Result<Option<String>, Failure> {
         if !self.schedules.is_empty()
             && let Some(obstacle) = self.unmoved().await?
         {
             return Ok(Some(obstacle));
         }
+
         let session = self.session.get().await?;
         let mut obstacle = None;
         for (index, (source, rows)) in self.shards.iter_mut().enumerate() {
@@ -173,45 +199,51 @@ impl Committed {
             if view.state.checkpoint.source == Source::Slot && self.wal_end.is_none() {
                 self.wal_end = Some(flushed_wal_end(session).await?);
             }
-            // A renamed table may have unsent rows.
-            let missing = view.catalog.require_named(source).err().map(|it| it.to_string());
+
+            // A configured table that is missing may have been renamed, and may still have unprocessed rows.
+            let missing_table = view.catalog.require_named(source).err().map(|it| it.to_string());
+            // The role name is left empty, because it appears only in a message that is discarded here.
             let will_recover = source.recovers_lost_slot
                 && recovery::is_invalidated(&view)
                 && recovery::obstacle_of_tables(&view, "").is_none();
-            let found = match will_recover {
-                true => Some(format!(
-                    "slot `{}` is invalid and not recovered yet",
-                    view.stored.row.slot
-                )),
-                false => unsettled(session, &view, rows, self.wal_end).await?.or(missing),
+            let shard_obstacle = if will_recover {
+                Some(format!("slot `{}` is invalid and not recovered yet", view.stored.row.slot))
+            } else {
+                unsettled(session, &view, rows, self.wal_end).await?.or(missing_table)
             };
             if obstacle.is_none() {
-                obstacle = found;
+                obstacle = shard_obstacle;
                 self.lagging_shard = index;
             }
-            // After the progress, which covers an event only once it is delivered or stored.
+
+            // Read the parked events after the progress. The progress covers an event only once it is delivered or
+            // parked, so this order cannot miss one.
             let slot = &view.stored.row.slot;
-            let xmax = match has_undated_events(&view) {
-                true => Progress::now(session).await?.snapshot.xmax,
-                false => self.progress.snapshot.xmax,
+            let xmax = if has_undated_events(&view) {
+                Progress::now(session).await?.snapshot.xmax
+            } else {
+                self.progress.snapshot.xmax
             };
-            if let Some((count, first, reason, is_transient)) =
+            if let Some((count, first_id, reason, is_transient)) =
                 parked::undelivered_before(session, slot, self.time, xmax).await?
             {
-                // The slot advances during an outage, which therefore must not end the wait.
-                if !is_transient
-                    || source.mode != SourceMode::Wal
-                    || source.wal_budget == WalBudget::Off
-                {
-                    return Err(undeliverable(count, &first, reason.as_deref()));
+                // With a WAL budget, the relay parks events during a broker outage so that the slot can advance. They
+                // are delivered when the outage ends, so keep waiting for them.
+                let is_parked_for_outage = is_transient
+                    && source.mode == SourceMode::Wal
+                    && source.wal_budget != WalBudget::Off;
+                if !is_parked_for_outage {
+                    return Err(undeliverable(count, &first_id, reason.as_deref()));
                 }
                 obstacle.get_or_insert_with(|| {
                     format!(
-                        "{} not delivered yet, starting with `{first}`",
+                        "{} not delivered yet, starting with `{first_id}`",
                         counted(count, "parked event")
                     )
                 });
             }
+
+            // Fail if the audit has found a problem, provided that the current database role may read its findings.
             if obstacle.is_none() && ReceiptAccess::read(session, None).await?.may_read() {
                 let status =
                     Findings { session, relay: view.stored.set() }.status(&view.state).await?;
@@ -234,36 +266,46 @@ impl DeliveryTarget for Committed {
     }
 }
 
-/// Why one relay has not settled everything that was committed before the call.
+/// Returns why one relay has not settled everything that was committed before the cutoff, or `None` if it has.
 async fn unsettled(
     session: &SqlSession,
     view: &View,
     rows: &mut CommittedRows,
     wal_end: Option<Lsn>,
 ) -> Result<Option<String>, Failure> {
-    let View { stored, state, catalog, slot: found } = view;
+    let View { stored, state, catalog, slot: slot_info } = view;
     let name = &stored.row.slot;
-    let streams = state.checkpoint.source == Source::Slot;
-    if !stored.is_trusted || streams && !view.has_usable_slot() {
+    let is_streaming = state.checkpoint.source == Source::Slot;
+    if !stored.is_trusted || (is_streaming && !view.has_usable_slot()) {
         let message = format!(
             "relay `{name}` has lost its slot, or its state comes from a copy of the database"
         );
         return Err(Failure::fixable(message).fix(format!("`{RECOVER}`")));
     }
-    // Only the slot has logical messages and deleted rows.
-    if let Some((found, end)) = found.as_ref().zip(wal_end).filter(|_| streams) {
-        let behind = end.bytes_since(slot::untagged(found.confirmed_flush_lsn.unwrap_or_default()));
+
+    // Check the slot's position, because the tables show neither logical messages nor rows that were deleted.
+    if is_streaming
+        && let Some(slot_info) = slot_info
+        && let Some(end) = wal_end
+    {
+        // The relay may confirm a *tagged* position, a few bytes before the aligned one that it has reached.
+        let confirmed = slot::untagged(slot_info.confirmed_flush_lsn.unwrap_or_default());
+        let behind = end.bytes_since(confirmed);
         if behind > 0 {
-            let reader = if found.holder.is_some() { "" } else { ", and no relay is reading it" };
+            let reader =
+                if slot_info.holder.is_some() { "" } else { ", and no relay is reading it" };
             return Ok(Some(format!(
                 "slot `{name}` has not confirmed the last {} of WAL{reader}",
                 show_bytes(behind as f64)
             )));
         }
     }
-    let is_read =
-        |oid| !streams || state.pin_of(oid).is_some() || state.pending_repeat(oid).is_some();
-    for table in catalog.tables.values().filter(|it| is_read(it.oid)) {
+
+    // Check the rows that the slot does not deliver: all of them when polling, and otherwise those of a table that is
+    // pinned or may still have to repeat rows after a backfill.
+    let is_read_from_table =
+        |oid| !is_streaming || state.pin_of(oid).is_some() || state.pending_repeat(oid).is_some();
+    for table in catalog.tables.values().filter(|it| is_read_from_table(it.oid)) {
         if rows.has_pending(session, state, table).await? {
             let why =
                 state.pin_of(table.oid).map(|pin| format!(" ({})", pin.reason)).unwrap_or_default();
@@ -276,14 +318,17 @@ async fn unsettled(
     Ok(None)
 }
 
-/// Whether a parked event may be dated only by its row's last update, so that any of them can precede the call.
+/// Returns whether the relay polls a table that has neither a transaction ID column nor a creation time. Its parked events
+/// are dated only by their rows' last update, so any of them may precede the cutoff.
 fn has_undated_events(View { state, catalog, .. }: &View) -> bool {
     state.checkpoint.source == Source::Tables
         && catalog.tables.values().any(|it| it.xid.is_none() && it.created_at_sql().is_none())
 }
 
-/// The slot reaches only flushed WAL. A later commit makes the server flush it.
+/// Returns the current end of the WAL, and makes the server flush up to there, because a slot reads only flushed WAL.
+/// Committing a transaction that has an ID causes that flush.
 async fn flushed_wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     let end = functions::wal_end(session).await?;
-    session.batch("flushing the WAL", "SELECT pg_current_xact_id()").await.map(|()| end)
+    session.batch("flushing the WAL", "SELECT pg_current_xact_id()").await?;
+    Ok(end)
 }

@@ -1,4 +1,11 @@
 //! Finds the rows that the relay will not read, because their partition or bucket does not follow the configuration.
+//! The audit runs in the relay's background, for `pgoutbox audit`, and before retention deletes rows.
+//!
+//! A *bucket* is one Cassandra partition of the outbox table, and its rows are ordered by *offset*, a time-based UUID.
+//! A bucket is *stray* if it has such a misplaced row, and the row is *unread* unless it is recorded as settled.
+//!
+//! A *listing* returns each bucket's first row in a range of offsets, its *head*. The audit lists the table, examines
+//! every bucket whose head is misplaced, and stores those with unread rows in the state of shard 0.
 
 mod rows;
 
@@ -21,40 +28,49 @@ use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 
-/// The least and the most time between two audits. Within these, audits take at most a tenth of the time.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(1800));
-const DUTY: u32 = 10;
-/// Between two audits of old rows, which cross all tombstones.
+const MIN_AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(1800);
+/// Within those limits, the wait after a background audit is this many times as long as the audit took.
+const INTERVAL_PER_AUDIT_TIME: u32 = 10;
+/// How often a background audit also lists old rows. That is expensive, because it reads across all tombstones.
 const FULL_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The other audits start this many microseconds before the previous one.
+/// The listing of recent rows starts this long before the previous audit began.
 const OVERLAP: i64 = 300_000_000;
+/// The maximum number of buckets that an audit stores. A background audit stops once it has found as many.
 const MAX_STORED: usize = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditMode {
     /// Finds every unread row.
     Complete,
-    /// Finds some rows of some buckets, and leaves half of the time to others.
+    /// Limits the load on the cluster: it stops at a bucket's first unread rows, and after each page of a listing it
+    /// sleeps for as long as that page took.
     Background,
 }
 
 struct Audit<'a> {
     connected: &'a Connected,
     mode: AuditMode,
+    /// The relays' progress and their logs of settled rows, which show whether a row is unread.
     records: GroupRecords<'a>,
     found: BTreeMap<StrayBucket, UnreadRows>,
 }
 
-/// Audits periodically. Only the first shard does.
+/// Runs background audits periodically, and warns when unread rows appear. On any shard but the first, it does nothing.
 pub async fn watch(connected: &Connected) -> Infallible {
-    let mut pause = PAUSES.0;
+    let mut interval = MIN_AUDIT_INTERVAL;
     let mut had_unread = false;
-    while connected.outbox.config.shard().index == 0 {
-        sleep(pause.min(sabotage::max_wait())).await;
+    if connected.outbox.config.shard().index != 0 {
+        return std::future::pending().await;
+    }
+
+    loop {
+        // Tests can shorten the wait.
+        sleep(interval.min(sabotage::max_wait())).await;
         let began = Instant::now();
         match run(connected, AuditMode::Background).await {
             Ok(found) => {
-                if let Some(bucket) = found.keys().next().filter(|_| !had_unread) {
+                if !had_unread && let Some(bucket) = found.keys().next() {
                     warn!(buckets = found.len(), example = %bucket, fix = format!("`{AUDIT}`"), "the table has rows that the relay does not read");
                 }
                 had_unread = !found.is_empty();
@@ -63,51 +79,64 @@ pub async fn watch(connected: &Connected) -> Infallible {
                 warn!(%failure, fix = failure.known_fix(), "cannot check for unread rows");
             }
         }
-        pause = (began.elapsed() * DUTY).clamp(PAUSES.0, PAUSES.1);
+        interval = (began.elapsed() * INTERVAL_PER_AUDIT_TIME)
+            .clamp(MIN_AUDIT_INTERVAL, MAX_AUDIT_INTERVAL);
     }
-    std::future::pending().await
 }
 
-/// Also stores the buckets, for the monitors and the next audit.
+/// Runs one audit, and returns the unread rows by bucket. It also stores the buckets, for the monitors and the next audit.
 pub async fn run(
     connected: &Connected,
     mode: AuditMode,
 ) -> Result<BTreeMap<StrayBucket, UnreadRows>, Failure> {
     let config = &connected.outbox.config;
     let began = Timestamp::now();
-    let old = connected.unread().await?;
+
+    // In the stored result, `checked_at` is when the last finished audit began, and `listed_at` is when the last full
+    // listing began. A change of the topics, partitions or buckets requires a new full listing.
+    let previous = connected.unread().await?;
     let scope = format!("{}, topics {}", config.layout(), config.topics.join(" "));
-    let mut new = old.clone().unwrap_or_default();
-    if new.scope != scope {
-        new.scope = scope;
-        new.listed_at = None;
+    let mut updated = previous.clone().unwrap_or_default();
+    if updated.scope != scope {
+        updated.scope = scope;
+        updated.listed_at = None;
     }
+
+    // Examine the buckets of the previous audit again.
     let mut audit = Audit::new(connected, mode).await?;
-    for bucket in new.buckets.iter().filter(|it| config.topics.contains(&it.topic)) {
+    for bucket in updated.buckets.iter().filter(|it| config.topics.contains(&it.topic)) {
         audit.examine(bucket.clone()).await?;
     }
-    // Only this finds a new row in an old bucket, where it is not the first.
-    let recent = Timestamp::from_micros(new.checked_at.unwrap_or(began).as_micros() - OVERLAP);
+
+    // List the recent offsets separately, because a full listing does not see a new row behind an old bucket's head.
+    let recent = Timestamp::from_micros(updated.checked_at.unwrap_or(began).as_micros() - OVERLAP);
     audit.list_after(Offset::before(recent)).await?;
     if connected.outbox.order == OffsetOrder::Uuid {
+        // In a `uuid` column, UUIDs of higher versions sort after all time-based ones.
         audit.list_after(Offset::MAX).await?;
     }
-    let is_full = mode == AuditMode::Complete || new.listed_at < Some(ago(FULL_INTERVAL));
+    let is_full = mode == AuditMode::Complete
+        || updated.listed_at.is_none_or(|listed_at| listed_at < ago(FULL_INTERVAL));
     if is_full {
         audit.list_after(Offset::MIN).await?;
     }
+
     if audit.found.len() < MAX_STORED {
-        (new.checked_at, new.listed_at) = (Some(began), is_full.then_some(began).or(new.listed_at));
+        updated.checked_at = Some(began);
+        if is_full {
+            updated.listed_at = Some(began);
+        }
     } else {
-        new.listed_at = None;
+        // The stored buckets may be incomplete, so the next audit must list everything.
+        updated.listed_at = None;
     }
-    new.buckets = audit.found.keys().take(MAX_STORED).cloned().collect();
-    new.store(&connected.registry.relay(&connected.group, 0), old.as_ref()).await?;
+    updated.buckets = audit.found.keys().take(MAX_STORED).cloned().collect();
+    updated.store(&connected.registry.relay(&connected.group, 0), previous.as_ref()).await?;
     Ok(audit.found)
 }
 
-/// Counts the unread rows of buckets that retention is about to delete. It lists those buckets, because a listing sees only
-/// their first rows.
+/// Counts the unread rows of buckets that retention is about to delete. It also stores the buckets that have some, because
+/// a later audit would miss those whose head is not misplaced.
 pub async fn count_unread(
     connected: &Connected,
     buckets: BTreeSet<StrayBucket>,
@@ -116,10 +145,11 @@ pub async fn count_unread(
     for bucket in buckets {
         audit.examine(bucket).await?;
     }
-    let old = connected.unread().await?;
-    let mut new = old.clone().unwrap_or_default();
-    new.buckets.extend(audit.found.keys().cloned());
-    new.store(&connected.registry.relay(&connected.group, 0), old.as_ref()).await?;
+
+    let previous = connected.unread().await?;
+    let mut updated = previous.clone().unwrap_or_default();
+    updated.buckets.extend(audit.found.keys().cloned());
+    updated.store(&connected.registry.relay(&connected.group, 0), previous.as_ref()).await?;
     Ok(audit.found.values().map(|rows| rows.offsets.len() as u64).sum())
 }
 
@@ -133,14 +163,17 @@ impl<'a> Audit<'a> {
         })
     }
 
+    /// Lists the buckets that have a row after this offset, and examines each one whose head is misplaced.
     async fn list_after(&mut self, after: Offset) -> Result<(), Failure> {
         let outbox = &self.connected.outbox;
         let is_background = self.mode == AuditMode::Background;
         let mut listing = Listing::new(outbox, (after, Offset::MAX), outbox.consistency);
-        while let began = Instant::now()
-            && !(is_background && self.found.len() >= MAX_STORED)
-            && let Some(heads) = listing.next().await?
-        {
+        loop {
+            let began = Instant::now();
+            if is_background && self.found.len() >= MAX_STORED {
+                break;
+            }
+            let Some(heads) = listing.next().await? else { break };
             for head in heads {
                 if is_stray(&outbox.config, &head) {
                     self.examine(StrayBucket {
@@ -158,17 +191,24 @@ impl<'a> Audit<'a> {
         Ok(())
     }
 
+    /// Reads the bucket, unless it is already in `found`, and adds it there if it has unread rows.
     async fn examine(&mut self, bucket: StrayBucket) -> Result<(), Failure> {
         if !self.found.contains_key(&bucket) {
             let rows = self.records.unread(&bucket, self.mode).await?;
-            self.found.extend((!rows.is_empty()).then_some((bucket, rows)));
+            if !rows.is_empty() {
+                self.found.insert(bucket, rows);
+            }
         }
         Ok(())
     }
 }
 
+/// Returns whether the row belongs to a configured topic, but is not where the relay would look for it.
 fn is_stray(config: &CassandraConfig, head: &Head) -> bool {
-    config.topics.contains(&head.topic)
-        && !(config.has_partition(head.partition)
-            && head.offset.is_some_and(|it| is_in_place(&config.buckets, &head.bucket, it)))
+    if !config.topics.contains(&head.topic) {
+        return false;
+    }
+    let is_where_expected = config.has_partition(head.partition)
+        && head.offset.is_some_and(|offset| is_in_place(&config.buckets, &head.bucket, offset));
+    !is_where_expected
 }

@@ -1,4 +1,8 @@
-//! Takes a group's lease, or stands by, and starts a session.
+//! Implements the relay's [`Backend`] for Cassandra: it takes the shard's lease, or stands by, and starts a session.
+//!
+//! A *group* is the relays that consume the outbox together, one per shard. The *lease* is a row that makes one instance
+//! the shard's owner and stores its progress. The *locks* are rows in a separate table, which keep consumers other than
+//! pgoutbox away from the shard's partitions. A *sweep* reads past minutes again, to find rows that were missed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,27 +32,31 @@ use crate::relay::report::state::State;
 use crate::relay::resend::Resender;
 use crate::relay::source::Source as _;
 
-/// Between two reads of a lease or lock that another process holds.
+/// How often to check a lease or lock that another process holds.
 const STANDBY: Duration = Duration::from_millis(400);
 
 #[derive(Debug)]
 pub struct Cassandra {
     pub config: CassandraConfig,
+    /// Detects that another instance has stopped renewing the lease.
     expiry: Expiry,
-    /// This process may take the lease from this owner at once: it is its own last one.
+    /// The owner ID with which this process last tried to take the lease. If the lease still has that owner, the process
+    /// can take it again without waiting for it to expire.
     last_owner: Option<String>,
+    /// Identifies the locks that this process has taken. It is kept across sessions.
     locks: OwnLocks,
 }
 
 impl Backend for Cassandra {
     type Source = CassandraSource;
 
+    /// Returns `None`, because Cassandra has no counterpart of a replication slot.
     fn cursor_name(&self) -> Option<String> {
         None
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
-        let checks = Connected::open(&self.config).await?.all_checks(config).await.0;
+        let (checks, _sampled_rows) = Connected::open(&self.config).await?.all_checks(config).await;
         first_error(&checks)?;
         let warnings = checks.into_iter().filter_map(|check| match check.outcome {
             Outcome::Warning(failure) => Some(Notice::Warning {
@@ -63,22 +71,27 @@ impl Backend for Cassandra {
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<CassandraSource>, Failure> {
         let connected = Connected::open(&self.config).await?;
         first_error(&connected.checks(context.config).await)?;
+
         let (lease, stored) = self.acquire(&connected, context).await?;
+        // The preparation can take longer than the lease lasts, so keep renewing it.
         let (store, progress, starts) = tokio::select! {
             prepared = Box::pin(self.prepare(&connected, context, &lease, stored.clone())) => prepared?,
             failure = renew(&lease, &stored) => return Err(failure),
         };
         lease.lock().await.save(&progress).await?;
         info!(group = self.config.group, shard = self.config.shard().index, "acquired the lease");
+
+        // A position in this stream is the number of a page of rows, and an index within that page.
         let start = Position::new(progress.position, 0);
+        // The source must leave out skipped events and dead letters if it reads their rows again.
         let abandoned = store.abandoned();
         let (resender, orders) = Resender::channel();
         let locks = self.locks.clone();
         let holder = Holder { connected, orders, lease, locks, starts, progress, abandoned };
         let (source, batches) = CassandraSource::start(holder, context);
-        let (store, content) = store.start(start);
+        let (store, stored_events) = store.start(start);
         let store = Some(store);
-        let storage = Storage::Ready(content);
+        let storage = Storage::Ready(stored_events);
         Ok(Opened::Stream(Box::new(Stream {
             source,
             batches,
@@ -105,7 +118,7 @@ impl Backend for Cassandra {
 }
 
 impl Cassandra {
-    /// Connects to nothing.
+    /// Creates the backend without connecting to the cluster.
     pub fn new(config: &CassandraConfig) -> Self {
         Self {
             config: config.clone(),
@@ -115,6 +128,7 @@ impl Cassandra {
         }
     }
 
+    /// Stands by until the lease can be taken, and returns it with the progress that it stores.
     async fn acquire(
         &mut self,
         connected: &Connected,
@@ -127,8 +141,10 @@ impl Cassandra {
                 self.last_owner = lease.owner().map(str::to_owned);
                 let progress = Progress { lease: self.config.lease, ..row.progress };
                 match lease.save(&progress).await {
+                    // Another instance took the lease first.
                     Err(failure) if is_fenced(&failure) => {}
-                    saved => return saved.map(|()| (Arc::new(Mutex::new(lease)), progress)),
+                    Err(failure) => return Err(failure),
+                    Ok(()) => return Ok((Arc::new(Mutex::new(lease)), progress)),
                 }
             } else {
                 stand_by(context, row.holder().unwrap_or_default().to_owned());
@@ -137,7 +153,8 @@ impl Cassandra {
         }
     }
 
-    /// Brings the topics, the locks and the parked events in line with the configuration.
+    /// Registers new topics, takes the locks, and adapts the progress and the parked events to the configuration.
+    /// Returns the store, the new progress, and where the group began to read each configured topic.
     async fn prepare(
         &self,
         connected: &Connected,
@@ -147,33 +164,42 @@ impl Cassandra {
     ) -> Result<(ParkedStore, Progress, BTreeMap<String, Start>), Failure> {
         let Connected { outbox, registry, .. } = connected;
         let group = registry.require(&self.config).await?;
-        for (topic, (start, from)) in setup::starts(outbox, Some(&group), false).await? {
-            info!(topic, "adding a topic, {from}");
+        let skip_existing_rows = false;
+        for (topic, (start, start_description)) in
+            setup::starts(outbox, Some(&group), skip_existing_rows).await?
+        {
+            info!(topic, "adding a topic, {start_description}");
             registry.add_topic(&group, &topic, &start).await?;
         }
         let mut starts = registry.require(&self.config).await?.topics;
         starts.retain(|topic, _| self.config.topics.contains(topic));
+
+        // Stand by for as long as another consumer holds one of the locks.
         let locks = LockTable::new(outbox);
-        while let Some(lock) = locks.renew(&self.locks, &progress).await? {
-            stand_by(context, lock.holder());
+        while let Some(foreign_lock) = locks.renew(&self.locks, &progress).await? {
+            stand_by(context, foreign_lock.holder());
             sleep(STANDBY).await;
         }
+
         self.configure(&starts, &mut progress);
         let mut store = ParkedStore::open(lease, &self.config.events).await?;
+        // Remove the parked events of unsettled pages, because their rows will be read again.
         progress.position = store.forget_from(progress.position, &self.config.topics).await?;
         store.reroute(context.config).await?;
         Ok((store, progress, starts))
     }
 
+    /// Adds new topics to `progress`, and applies the configured sweeps. If the *layout* (the partition count and the
+    /// bucket names) has changed, it schedules a sweep of everything that was read under the old one.
     fn configure(&self, starts: &BTreeMap<String, Start>, progress: &mut Progress) {
         let layout = self.config.layout();
-        let latest: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
+        let sweep_due_times: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
         for (name, start) in starts {
             let topic = progress
                 .topics
                 .entry(name.clone())
                 .or_insert_with(|| TopicProgress::new(start.layout.clone(), start.cursor));
-            topic.configure(&latest);
+            topic.configure(&sweep_due_times);
             if topic.layout != layout {
                 warn!(
                     topic = name,
@@ -186,6 +212,7 @@ impl Cassandra {
     }
 }
 
+/// Reports this instance as a standby that waits for `holder`.
 fn stand_by(context: OpenContext<'_>, holder: String) {
     context.waiting.send_replace(State::Standby { holder });
 }

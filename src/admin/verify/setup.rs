@@ -1,9 +1,12 @@
-//! Recognizes rows that a table already had when the relay was set up for it, although the relay's first snapshot does not
-//! show that.
+//! Recognizes rows that a table already had when the relay was set up for it, so that `pgoutbox verify` does not report
+//! them as missing.
 //!
-//! This happens in two ways. A rewrite of a table without an `xid` column gives every row a new `xmin`. And `init` can add a
-//! table, and skip its rows, long after the relay's first snapshot. A creation time or a horizon (the moment from which a
-//! table's rows need receipts) is weaker evidence than a snapshot, so the result applies only to a row that has neither a record nor a receipt.
+//! The snapshot that the relay stored at its setup normally identifies these rows, but it fails in two cases. A rewrite
+//! of a table without a transaction ID (`xid`) column gives every row a new `xmin`. And `init` can add a table, and skip
+//! its rows, long after that snapshot.
+//!
+//! This module uses the row's creation time and the table's receipt horizon instead. They are weaker evidence than a
+//! snapshot, so the result applies only to a row that has neither a Kafka record nor a receipt.
 
 use super::compared::Evidence;
 use crate::outbox::time_micros;
@@ -16,35 +19,41 @@ use crate::postgres::table::{Progress, Table, precedes_rewrite};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
+// These are the values of `before_setup_sql` for a row that certainly, or possibly, predates the setup.
 const BEFORE: &str = "before";
 const MAYBE_BEFORE: &str = "maybe";
 
-/// An SQL expression that dates a row of `table` against the setup. [`evidence`] reads its value.
+/// Returns an SQL expression that says whether a row of `table` predates the setup. [`parse_evidence`] reads its value.
+///
+/// `receipt_sources` are the tables for which the relay has receipts, or `None` if the receipts cannot be read.
 pub(super) async fn expression(
     session: &SqlSession,
     view: &View,
     table: &Table,
-    receipts: Option<&[ReceiptSource]>,
+    receipt_sources: Option<&[ReceiptSource]>,
 ) -> Result<String, Failure> {
-    let added = match receipts {
+    let horizon_when_added = match receipt_sources {
         Some(sources) => horizon_of_added_table(session, &view.state, table, sources).await?,
         None => None,
     };
-    let Some(setup_time) = added.map(|it| it.time).or_else(|| relay_setup_time(view)) else {
+    let Some(setup_time) = horizon_when_added.map(|it| it.time).or_else(|| relay_setup_time(view))
+    else {
         return Ok("NULL".to_owned());
     };
 
+    // Collect SQL conditions, any one of which makes a row certainly or possibly older than the setup.
     let was_rewritten = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.members));
     let mut before = Vec::new();
     let mut maybe_before = Vec::new();
-    if let Some(Horizon { xid, .. }) = added {
+    if let Some(Horizon { xid, .. }) = horizon_when_added {
+        // The row's `xmin` precedes the transaction that added the table.
         let is_recent = Progress { horizon: xid, ..Progress::default() }.is_recent();
         before.push(format!("NOT {is_recent}"));
     }
     if let Some(column) = table.creation_time() {
         // A column without a time zone can be off by its largest zone offset, `lead`, in either direction.
-        let created_before = |shift: i64| {
-            let time = literal(&setup_time.plus_micros(shift).to_string());
+        let created_before = |shift_micros: i64| {
+            let time = literal(&setup_time.plus_micros(shift_micros).to_string());
             format!("{} < {time}::timestamptz", column.sql)
         };
         // Without a rewrite, an early creation time may only mean that the application has backdated the row.
@@ -53,8 +62,8 @@ pub(super) async fn expression(
     }
     let needs_receipt = view.state.needs_receipt(table.oid, table);
     maybe_before.push(format!("({was_rewritten} AND NOT {needs_receipt})"));
-    if table.xid.is_some() && added.is_none() {
-        // The column keeps its value when a row is rewritten or updated, so the first snapshot leaves no doubt.
+    if table.xid.is_some() && horizon_when_added.is_none() {
+        // A transaction ID column survives rewrites and updates, so the relay's first snapshot leaves no doubt.
         maybe_before.clear();
     }
 
@@ -65,7 +74,7 @@ pub(super) async fn expression(
     ))
 }
 
-/// What the value of [`expression`] says about a row for which no receipt is found.
+/// Interprets a value of [`before_setup_sql`], for a row that has no receipt.
 pub(super) fn evidence(value: Option<&str>) -> Evidence {
     match value {
         Some(BEFORE) => Evidence::BeforeSetup,
@@ -74,42 +83,48 @@ pub(super) fn evidence(value: Option<&str>) -> Evidence {
     }
 }
 
-/// When the relay was set up. `None` if it skipped no rows then.
+/// Returns when the relay was set up. Returns `None` if it skipped no rows then, or its state was restored from a dump.
 fn relay_setup_time(View { stored, state, .. }: &View) -> Option<Timestamp> {
     if stored.row.published_from.is_none() || !stored.is_trusted {
         return None;
     }
-    // `init` sets both times. A new slot moves the first, and a period without receipts moves the second.
+    // `init` sets both of these times, but either can advance later: the first when the slot is recreated, and the
+    // second after a period without receipts. The earlier one is therefore closer to the setup.
     let slot_created = stored.row.created_at.as_ref().and_then(|it| time_micros(it.as_bytes()));
     let receipts_since = state.registry.receipts.map(|period| period.horizon.time);
-    slot_created.map(Timestamp::from_micros).into_iter().chain(receipts_since).min()
+    [slot_created.map(Timestamp::from_micros), receipts_since].into_iter().flatten().min()
 }
 
-/// The horizon that `table` got when `init` added it to an existing relay. `None` unless that is its present horizon.
+/// Returns the receipt horizon that `table` got when `init` added it to an existing relay. Returns `None` if the table
+/// was not added later, or if its receipt horizon may have moved since.
 async fn horizon_of_added_table(
     session: &SqlSession,
     state: &State,
     table: &Table,
     sources: &[ReceiptSource],
 ) -> Result<Option<Horizon>, Failure> {
-    let Some((horizon, period)) = state.horizon(table.oid, table).zip(state.registry.receipts)
+    let Some((table_horizon, relay_receipts)) =
+        state.horizon(table.oid, table).zip(state.registry.receipts)
     else {
         return Ok(None);
     };
-    let is_later_than_relay = horizon.xid > period.horizon.xid;
-    let may_have_expired = period.expired_before.is_some_and(|expired| expired >= horizon.time);
+    let is_later_than_relay = table_horizon.xid > relay_receipts.horizon.xid;
+    let may_have_expired =
+        relay_receipts.expired_before.is_some_and(|expired| expired >= table_horizon.time);
     if !is_later_than_relay || may_have_expired {
         return Ok(None);
     }
 
-    // A recovery or a new row filter moves the horizon too, but then the table has earlier receipts.
-    let earlier = ReceiptFilter { written: (None, Some(horizon.time)), created: None };
+    // A recovery or a new row filter moves the receipt horizon too, but then the table has earlier receipts.
+    let written_before_horizon =
+        ReceiptFilter { written: (None, Some(table_horizon.time)), created: None };
     for source in ReceiptSource::of_table(sources, table, state) {
-        if !source.keys(session, earlier, None).await?.is_empty() {
+        let first_page = source.keys(session, written_before_horizon, None).await?;
+        if !first_page.is_empty() {
             return Ok(None);
         }
     }
-    Ok(Some(horizon))
+    Ok(Some(table_horizon))
 }
 
 fn any(conditions: &[String]) -> String {

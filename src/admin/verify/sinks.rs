@@ -1,4 +1,4 @@
-//! The Kafka sinks of a configuration, whose topics can be read back.
+//! Finds and connects to the configured Kafka sinks for `pgoutbox verify`, which cannot read back from any other sink.
 
 use std::collections::HashMap;
 
@@ -6,9 +6,10 @@ use crate::config::{Config, KafkaConfig, PostgresConfig, SinkConfig, TargetConfi
 use crate::primitives::failure::Failure;
 use crate::sink::kafka::log::TopicLogs;
 
+/// The Kafka `client.id` of the command.
 pub(super) const CLIENT: &str = "pgoutbox-verify";
 
-/// The topics of each Kafka sink, by the sink's index. Fails if there is no such sink.
+/// Connects a topic reader to each Kafka sink, and returns them by sink index. Fails if there is no Kafka sink.
 pub(super) async fn topic_logs(
     config: &Config<PostgresConfig>,
 ) -> Result<HashMap<usize, TopicLogs>, Failure> {
@@ -24,6 +25,7 @@ pub(super) async fn topic_logs(
     Ok(logs)
 }
 
+/// Returns each Kafka sink with its index among all configured sinks.
 pub(super) fn kafka_sinks(
     config: &Config<PostgresConfig>,
 ) -> impl Iterator<Item = (usize, &KafkaConfig)> {
@@ -33,6 +35,7 @@ pub(super) fn kafka_sinks(
     })
 }
 
+/// Returns the target's topic name, unless the target is not a topic or its name has template placeholders.
 pub(super) fn literal_topic(target: &TargetConfig) -> Option<String> {
     if let TargetConfig::Topic { topic, .. } = target { topic.literal() } else { None }
 }

@@ -1,4 +1,7 @@
-//! Interprets a receipt: where did the event go, compared with where today's routes would send it?
+//! Determines from a receipt where an event went, and in which Kafka cluster `pgoutbox verify` must look for its record.
+//!
+//! An event's *current topic* is the one that the current routes choose for it. The configuration may have been different
+//! when the receipt was written. A receipt's *disposition* holds its outcome, sink, destination and cluster.
 
 use std::collections::HashMap;
 
@@ -8,15 +11,16 @@ use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
 use crate::sink::ClusterIdentity;
 use crate::sink::kafka::log::TopicLogs;
 
-/// The name of the sink of `pgoutbox run --url`, and of a configuration without `sinks`. Up to 0.6.0, such a trial could take
-/// over a polling relay and consume its events.
+/// The name of the sink that prints events, in a trial or a configuration without `sinks`. It can occur in receipts,
+/// because up to release 0.6.0 a printing trial could take over a polling relay and consume its events.
 const PRINTING_SINK: &str = "stdout";
 
+/// Where an event went, according to its receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Whereabouts {
     /// The event was printed, which does not deliver it.
     Printed,
-    /// The event was skipped, dead-lettered in the database, or accepted as unsent.
+    /// The event was skipped, dead-lettered in the database, or accepted by an operator as undelivered.
     GivenUp,
     /// A route discarded the event.
     Dropped,
@@ -44,18 +48,20 @@ pub(super) struct ConnectedClusters(Vec<ConnectedCluster>);
 struct ConnectedCluster {
     sink: usize,
     sink_name: String,
+    /// The cluster's ID and a digest of its broker addresses, or `None` if the cluster has reported no ID.
     identity: Option<ClusterIdentity>,
 }
 
 impl Whereabouts {
-    /// Whether the receipt says that the event is in the topic of today's route.
-    pub(super) fn is_in(self, today: &ComparedTopic, disposition: &Disposition) -> bool {
-        matches!(self, Self::Kafka { sink, .. } if sink == today.sink)
-            && disposition.destination.as_deref() == Some(&*today.name)
+    /// Returns whether the receipt says that the event is in its current topic.
+    pub(super) fn is_in(self, current_topic: &ComparedTopic, disposition: &Disposition) -> bool {
+        matches!(self, Self::Kafka { sink, .. } if sink == current_topic.sink)
+            && disposition.destination.as_deref() == Some(&*current_topic.name)
     }
 }
 
 impl ConnectedClusters {
+    /// Collects the clusters' identities from `logs`, which holds the topic reader of each Kafka sink by sink index.
     pub(super) fn new(config: &Config<PostgresConfig>, logs: &HashMap<usize, TopicLogs>) -> Self {
         let mut clusters = Vec::new();
         for (sink, (name, _)) in config.sinks.iter().enumerate() {
@@ -67,8 +73,8 @@ impl ConnectedClusters {
         Self(clusters)
     }
 
-    /// `today` is the topic that the event's route names now.
-    pub(super) fn locate(&self, receipt: &Receipt, today: &ComparedTopic) -> Whereabouts {
+    /// Returns where the event went according to `receipt`.
+    pub(super) fn locate(&self, receipt: &Receipt, current_topic: &ComparedTopic) -> Whereabouts {
         let disposition = &receipt.disposition;
         let sink_name = match (disposition.outcome, &disposition.sink) {
             (FinalOutcome::Delivered | FinalOutcome::DeadLettered, Some(name)) => name,
@@ -76,16 +82,17 @@ impl ConnectedClusters {
             _ => return Whereabouts::GivenUp,
         };
         if let Some(cluster) = &disposition.cluster {
-            return self.locate_cluster(cluster, today);
+            return self.locate_cluster(cluster, current_topic);
         }
 
-        // The receipt is from another kind of sink, or from a release before 0.7.0.
+        // The receipt names no cluster, so it is from a sink other than Kafka, or from a release before 0.7.0.
         let sink_with_same_name =
             self.0.iter().find(|it| it.sink_name == *sink_name).map(|it| it.sink);
         let in_kafka = Whereabouts::Kafka {
-            sink: sink_with_same_name.unwrap_or(today.sink),
+            sink: sink_with_same_name.unwrap_or(current_topic.sink),
             cluster: ClusterMatch::Uncertain,
         };
+        // Only Kafka's receipts have a partition and offset.
         if receipt.record.is_some() {
             return in_kafka;
         }
@@ -93,36 +100,49 @@ impl ConnectedClusters {
             return Whereabouts::Printed;
         }
         // Kafka omits the offset when it acknowledges some retries.
-        if sink_with_same_name.is_some() && in_kafka.is_in(today, disposition) {
+        if sink_with_same_name.is_some() && in_kafka.is_in(current_topic, disposition) {
             return in_kafka;
         }
         Whereabouts::OtherSink
     }
 
-    fn locate_cluster(&self, stored: &ClusterIdentity, today: &ComparedTopic) -> Whereabouts {
-        let has_same_id =
-            |it: &ConnectedCluster| it.identity.as_ref().is_some_and(|own| own.id == stored.id);
-        if let Some(sink) = self.find_sink(today, has_same_id) {
+    /// Finds the sink that is connected to the cluster that a receipt has `stored`.
+    fn locate_cluster(
+        &self,
+        stored: &ClusterIdentity,
+        current_topic: &ComparedTopic,
+    ) -> Whereabouts {
+        let has_same_id = |cluster: &ConnectedCluster| {
+            cluster.identity.as_ref().is_some_and(|identity| identity.id == stored.id)
+        };
+        if let Some(sink) = self.find_sink(current_topic, has_same_id) {
             return Whereabouts::Kafka { sink, cluster: ClusterMatch::Same };
         }
 
-        // An erased cluster comes back with a new ID, and must not be taken for a planned move.
-        let may_be_rebuilt = |it: &ConnectedCluster| {
-            it.identity.as_ref().is_none_or(|own| own.brokers_digest == stored.brokers_digest)
+        // A cluster that was erased and rebuilt has a new ID at the same addresses. That loss of events must not be
+        // mistaken for a planned move to another cluster.
+        let may_be_rebuilt = |cluster: &ConnectedCluster| {
+            cluster
+                .identity
+                .as_ref()
+                .is_none_or(|identity| identity.brokers_digest == stored.brokers_digest)
         };
-        match self.find_sink(today, may_be_rebuilt) {
+        match self.find_sink(current_topic, may_be_rebuilt) {
             Some(sink) => Whereabouts::Kafka { sink, cluster: ClusterMatch::Uncertain },
             None => Whereabouts::OtherCluster,
         }
     }
 
-    /// Prefers the sink of today's route, because several sinks can share a cluster.
+    /// Returns the index of a sink whose cluster `matches`. Several sinks can share a cluster, so it prefers the sink of
+    /// the current topic.
     fn find_sink(
         &self,
-        today: &ComparedTopic,
+        current_topic: &ComparedTopic,
         matches: impl Fn(&ConnectedCluster) -> bool,
     ) -> Option<usize> {
-        let sinks = self.0.iter().filter(|it| matches(it)).map(|it| it.sink);
-        sinks.min_by_key(|sink| *sink != today.sink)
+        let mut candidates = self.0.iter().filter(|cluster| matches(cluster));
+        let first = candidates.next()?;
+        let preferred = candidates.find(|cluster| cluster.sink == current_topic.sink);
+        Some(preferred.unwrap_or(first).sink)
     }
 }

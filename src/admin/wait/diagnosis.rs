@@ -1,4 +1,4 @@
-//! Finds the cause of a timeout from the database and the brokers, without asking the relay.
+//! Finds out why `pgoutbox wait` timed out. It checks the database and the brokers, and does not contact the relay.
 
 use std::time::Duration;
 
@@ -12,51 +12,58 @@ use crate::primitives::advice::{CHECK, RUN};
 use crate::primitives::failure::Failure;
 use crate::sink::start::try_sinks;
 
+/// The time limit for the check of the database, and for the concurrent check of the sinks.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The likely causes for one relay or shard. An unreachable broker can also keep the relay from starting.
+/// Returns the likely causes for one relay or shard: at most one from the database, and one from the sinks. Both are
+/// reported, because an unreachable broker can be the reason why no relay is active.
 pub async fn diagnose(config: &Config) -> Vec<Failure> {
-    let database =
-        async { timeout(TIMEOUT, Box::pin(of_database(&config.postgres()?))).await.ok()? };
+    let database = async {
+        let postgres_config = config.postgres()?;
+        let result = timeout(TIMEOUT, Box::pin(of_database(&postgres_config))).await;
+        result.ok().flatten()
+    };
     let (database, sinks) = tokio::join!(database, Box::pin(of_sinks(config)));
     database.into_iter().chain(sinks).collect()
 }
 
+/// Returns the first of these problems: a failed preflight check, no active relay, or a gap that has a fix. Returns `None`
+/// if there is none, or if the database cannot be checked.
 async fn of_database(config: &Config<PostgresConfig>) -> Option<Failure> {
     let source = &config.source;
     let settings = Settings::of(config).ok()?;
+    // Run the checks as a starting relay would.
     let (report, session) = preflight(config, &settings, Reading::Old).await.ok()?;
     if let Some(failure) = report.first_error() {
         return Some(failure);
     }
-    if !report.members.get(source.sharding.own)?.is_running {
-        let shard =
-            source.sharding.own.label().into_iter().flat_map(|it| ["--shard".to_owned(), it]);
-        let fix = format!("check the relay's log, or start it with `{}`", RUN.with(shard));
+
+    let shard = source.sharding.own;
+    if !report.members.get(shard)?.is_running {
+        // A relay that is not sharded has no label, and needs no `--shard`.
+        let shard_option =
+            shard.label().into_iter().flat_map(|label| ["--shard".to_owned(), label]);
+        let fix = format!("check the relay's log, or start it with `{}`", RUN.with(shard_option));
         return Some(Failure::fixable("no relay is active").fix(fix));
     }
+
     let View { state, catalog, .. } = report.view?;
     let gaps = state.gaps(&session?, source, &catalog, &settings.user).await;
     gaps.into_iter().find_map(|gap| {
-        Some(
-            Failure::fixable(format!("table `{}` has a gap: {}", gap.table?, gap.reason))
-                .fix(gap.fix?),
-        )
+        let message = format!("table `{}` has a gap: {}", gap.table?, gap.reason);
+        Some(Failure::fixable(message).fix(gap.fix?))
     })
 }
 
-/// The relay may run on another host, so the message says where the test ran.
+/// Probes the sinks, and returns the failure of the first unavailable one. The message says "this host", because the relay
+/// may run on another.
 async fn of_sinks(config: &Config) -> Option<Failure> {
-    let Ok(trials) = timeout(TIMEOUT, try_sinks(config)).await else {
+    let Ok(probes) = timeout(TIMEOUT, try_sinks(config)).await else {
         let failure = Failure::transient("a broker does not respond to this host");
         return Some(failure.fix(format!("restore the connection, which `{CHECK}` tests")));
     };
-    trials.ok()?.into_iter().find_map(|trial| {
-        Some(
-            trial
-                .outcome
-                .err()?
-                .while_doing(&format!("sink `{}` is unavailable from this host", trial.sink)),
-        )
+    probes.ok()?.into_iter().find_map(|probe| {
+        let failure = probe.outcome.err()?;
+        Some(failure.while_doing(&format!("sink `{}` is unavailable from this host", probe.sink)))
     })
 }

@@ -1,4 +1,10 @@
-//! Compares the rows of a stray bucket with the group's sent records.
+//! Determines, for the audit, which rows of a stray bucket the relays have not read and never will.
+//!
+//! A *bucket* is one Cassandra partition of the outbox table, usually named after a minute. Its rows are ordered by
+//! *offset*, a time-based UUID. The bucket is *stray* if it has a row that is not where the configuration expects it.
+//!
+//! A *group* is the relays that consume the table together, one per shard. Each records its settled rows in a *sent log*,
+//! by topic and minute, and *sweeps* past minutes again for rows that arrived late.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -20,16 +26,20 @@ use crate::primitives::timestamp::Timestamp;
 /// The undelivered rows of one bucket.
 #[derive(Clone, Debug, Default)]
 pub struct UnreadRows {
-    /// Ascending.
+    /// The offsets of the rows, in ascending order.
     pub offsets: Vec<Offset>,
-    /// Others have a UUID that is not time-based, and cannot be delivered.
+    /// Whether the bucket also has rows whose UUID is not time-based. Those cannot be delivered.
     pub has_invalid_offsets: bool,
 }
 
+/// The stored state that shows which rows a group has read, or is yet to read.
 pub(super) struct GroupRecords<'a> {
     outbox: &'a Arc<Outbox>,
+    /// Where the group began to read, by topic.
     starts: BTreeMap<String, Start>,
+    /// The sent log and the progress of each relay, by shard index.
     shards: Vec<(SentLog, Progress)>,
+    /// The log of the stray rows that an operator has resent or accepted as undelivered.
     settled: SentLog,
 }
 
@@ -39,7 +49,7 @@ impl UnreadRows {
     }
 }
 
-/// Records stray rows as resent or accepted.
+/// Records that an operator has resent these stray rows or accepted them as undelivered, so that the audit ignores them.
 pub async fn settle(
     connected: &Connected,
     bucket: &StrayBucket,
@@ -71,6 +81,7 @@ impl<'a> GroupRecords<'a> {
         })
     }
 
+    /// Returns the bucket's unread rows. In the background mode, it stops after the first page that has any.
     pub(super) async fn unread(
         &self,
         bucket: &StrayBucket,
@@ -79,29 +90,32 @@ impl<'a> GroupRecords<'a> {
         let has_invalid_offsets = self.has_invalid_offsets(bucket).await?;
         let mut offsets = Vec::new();
         let mut reader = MergeReader::new(self.outbox, &bucket.topic, Projection::Offsets);
-        reader.open(
-            [BucketRange { bucket: bucket.to_bucket(), after: Offset::MIN, until: Offset::MAX }],
-            None,
-        );
+        let whole_bucket =
+            BucketRange { bucket: bucket.to_bucket(), after: Offset::MIN, until: Offset::MAX };
+        let likely_minute = None;
+        reader.open([whole_bucket], likely_minute);
+
         loop {
             let (rows, complete_to) = reader.next().await?;
-            let mut minutes = BTreeMap::<_, HashSet<_>>::new();
+            let mut ids_by_minute = BTreeMap::<_, HashSet<_>>::new();
             for row in rows.iter().filter(|row| !self.is_covered(bucket, row.id.offset)) {
-                minutes.entry(minute_of(row.id.offset.time())).or_default().insert(row.id);
+                ids_by_minute.entry(minute_of(row.id.offset.time())).or_default().insert(row.id);
             }
-            for (minute, ids) in minutes {
-                offsets
-                    .extend(self.unrecorded(bucket, minute, ids).await?.iter().map(|id| id.offset));
+            for (minute, ids) in ids_by_minute {
+                let unrecorded = self.unrecorded(bucket, minute, ids).await?;
+                offsets.extend(unrecorded.iter().map(|id| id.offset));
             }
-            if complete_to.is_none() || mode == AuditMode::Background && !offsets.is_empty() {
+
+            let is_last_page = complete_to.is_none();
+            if is_last_page || (mode == AuditMode::Background && !offsets.is_empty()) {
                 offsets.sort_unstable();
                 return Ok(UnreadRows { offsets, has_invalid_offsets });
             }
         }
     }
 
-    /// Whether a row was consumed before the group began, or is yet to be read. An earlier consumer's offset proves nothing
-    /// about a row that is out of place.
+    /// Returns whether a row needs no entry in a sent log, because it was consumed before the group began or is yet to
+    /// be read.
     fn is_covered(&self, bucket: &StrayBucket, offset: Offset) -> bool {
         let config = &self.outbox.config;
         let Some(partition) =
@@ -109,18 +123,24 @@ impl<'a> GroupRecords<'a> {
         else {
             return false;
         };
-        let start = self.starts.get(&bucket.topic).filter(|it| offset > it.floor(partition));
+
+        // A partition's floor is the offset up to which rows were consumed or skipped before the group began.
+        let start = self.starts.get(&bucket.topic).filter(|start| offset > start.floor(partition));
         let Some((start, minute)) = start.zip(self.named_minute(bucket)) else {
+            // The row is not above the floor, or its bucket is not a minute. An earlier consumer's offset proves nothing
+            // about a misplaced row, so the row must be in its expected bucket.
             return is_in_place(&config.buckets, &bucket.bucket, offset);
         };
+
+        // The relay will still read the bucket if its minute is neither fully swept nor beyond the next minute.
         let progress =
             self.shard(bucket).and_then(|(_, progress)| progress.topics.get(&bucket.topic));
-        (progress.map_or(start.cursor, TopicProgress::swept).minute
-            ..=minute_of(Timestamp::now()) + 1)
-            .contains(&minute)
+        let first_unswept_minute = progress.map_or(start.cursor, TopicProgress::swept).minute;
+        let next_minute = minute_of(Timestamp::now()) + 1;
+        (first_unswept_minute..=next_minute).contains(&minute)
     }
 
-    /// `minute` is that of the offsets.
+    /// Returns those of `ids` that no log records as settled. All their offsets must be in `minute`.
     async fn unrecorded(
         &self,
         bucket: &StrayBucket,
@@ -129,7 +149,8 @@ impl<'a> GroupRecords<'a> {
     ) -> Result<HashSet<RowId>, Failure> {
         let mut ids = self.settled.unrecorded(&settled_topic(bucket), minute, ids).await?;
         let Some((sent, _)) = self.shard(bucket) else { return Ok(ids) };
-        // The relay may have read the bucket under an earlier configuration.
+        // The relay may have read the bucket under an earlier configuration. It then logged the rows under the bucket's
+        // minute, or under a minute close to their offsets.
         for minute in self.named_minute(bucket).into_iter().chain([minute, minute - 1, minute + 1])
         {
             ids = sent.unrecorded(&bucket.topic, minute, ids).await?;
@@ -137,16 +158,17 @@ impl<'a> GroupRecords<'a> {
         Ok(ids)
     }
 
-    /// A `uuid` column sorts by version first.
+    /// Returns whether the bucket has a row whose UUID is not time-based. Only a `uuid` column allows that. It sorts by
+    /// version first, so those rows are below the lowest offset or above the highest.
     async fn has_invalid_offsets(&self, bucket: &StrayBucket) -> Result<bool, Failure> {
         let Outbox { client, config, name, in_bucket, order, consistency, .. } = &**self.outbox;
         if *order == OffsetOrder::TimeUuid {
             return Ok(false);
         }
         let offset = identifier(&config.columns.offset);
-        let queries = [('<', Offset::MIN), ('>', Offset::MAX)].map(|(sign, bound)| {
+        let queries = [('<', Offset::MIN), ('>', Offset::MAX)].map(|(operator, bound)| {
             let text = format!(
-                "SELECT {offset} FROM {} WHERE {in_bucket} AND {offset} {sign} ? LIMIT 1",
+                "SELECT {offset} FROM {} WHERE {in_bucket} AND {offset} {operator} ? LIMIT 1",
                 name.cql()
             );
             Query::new(
@@ -162,6 +184,7 @@ impl<'a> GroupRecords<'a> {
         Ok(client.run_all(name, &queries, *consistency).await?.iter().any(|it| !it.rows.is_empty()))
     }
 
+    /// Returns the minute that the bucket's name denotes, or `None` if it denotes none under the configuration.
     fn named_minute(&self, bucket: &StrayBucket) -> Option<i64> {
         match &self.outbox.config.buckets {
             Buckets::Minutes(format) => format.minute(&bucket.bucket),
@@ -169,16 +192,21 @@ impl<'a> GroupRecords<'a> {
         }
     }
 
+    /// Returns the sent log and the progress of the shard that owns the bucket's partition, unless that is negative.
     fn shard(&self, bucket: &StrayBucket) -> Option<&(SentLog, Progress)> {
-        self.shards.get(usize::try_from(bucket.partition).ok()?.checked_rem(self.shards.len())?)
+        let partition = usize::try_from(bucket.partition).ok()?;
+        let shard_index = partition.checked_rem(self.shards.len())?;
+        self.shards.get(shard_index)
     }
 }
 
+/// Returns the sent log of shard 0, which holds the settled stray rows of the whole group.
 fn settled_log(Connected { outbox, registry, group }: &Connected) -> SentLog {
     SentLog::new(&registry.relay(group, 0), &outbox.config)
 }
 
-/// Retention deletes the records of the topic itself, but leaves stray rows.
+/// Returns the pseudo-topic under which settled stray rows are logged. Under their real topic, retention would delete the
+/// log entries but leave the rows, which would then look unread again.
 fn settled_topic(bucket: &StrayBucket) -> String {
     format!("/stray/{}", bucket.topic)
 }
