@@ -1,4 +1,7 @@
-//! A YAML or JSON file that is not a configuration of ours, as a tree or a flat list of texts.
+//! Parses the YAML and JSON files of other tools, such as Kubernetes manifests and Compose files, for `admin::import`.
+//!
+//! A document becomes a [`Tree`], which can be searched by path or flattened into a list of scalars. References such
+//! as `${env:…}` are not expanded.
 
 use std::collections::HashSet;
 use std::io;
@@ -8,20 +11,20 @@ use super::expand::Expander;
 use super::field::{Field, Yaml, join};
 use super::{ConfigError, Location, yaml};
 
-/// The key whose maps are merged into the map around it, as Compose files use it.
+/// YAML's merge key, which Compose files use. The entries of its maps are merged into the map that contains it.
 const MERGE: &str = "<<";
 
-/// One single value of a file, and where it stands.
+/// A scalar value of a document, with its path and location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Scalar {
     /// The keys that lead to it, joined by dots: `spec.config.slot.name`.
     pub(crate) path: String,
-    /// As it was written, nothing expanded.
+    /// The value as it was written.
     pub(crate) text: String,
     pub(crate) location: Location,
 }
 
-/// A value of a file, with all that is in it.
+/// A YAML value with its location and all nested values.
 #[derive(Debug)]
 pub(crate) struct Tree {
     pub(crate) location: Location,
@@ -33,48 +36,57 @@ pub(crate) enum Branch {
     Null,
     Text(String),
     List(Vec<Tree>),
-    /// In the file's order; a key can occur more than once.
+    /// The entries of a map, in file order. A key can occur more than once.
     Map(Vec<(String, Tree)>),
 }
 
-/// All documents of `text`, which begins on `line` of its file.
-pub(crate) fn documents(text: &str, line: u32) -> Result<Vec<Tree>, ConfigError> {
-    let nothing = |_: &Path| Err(io::ErrorKind::NotFound.into());
-    let expander = Expander::new(&|_| None, &nothing, PathBuf::new());
-    let fields = yaml::parse_foreign(text, &expander).map_err(|error| error.below(line))?;
-    Ok(fields.into_iter().map(|field| Tree::of(field, line)).collect())
+/// Parses all documents in `text`, which may be embedded in a larger file and begins on its `first_line`. Locations
+/// refer to that file. Unlike in a pgoutbox configuration, tags and duplicate keys are allowed.
+pub(crate) fn documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
+    let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
+    let context = Expander::new(&|_| None, &no_files, PathBuf::new());
+    let fields = yaml::parse_foreign(text, &context).map_err(|error| error.below(first_line))?;
+    Ok(fields.into_iter().map(|field| Tree::of(field, first_line)).collect())
 }
 
-/// Every single value of `text`, which must be YAML by the rules for our own files.
+/// Returns every scalar in `text`, for tests. Like a pgoutbox configuration, the text must be a single document
+/// without tags or duplicate keys.
 #[cfg(any(test, feature = "internals"))]
 pub(crate) fn scalars(text: &str) -> Result<Vec<Scalar>, ConfigError> {
-    let nothing = |_: &Path| Err(io::ErrorKind::NotFound.into());
-    let expander = Expander::new(&|_| None, &nothing, PathBuf::new());
-    Ok(Tree::of(yaml::parse(text, &expander)?, 1).scalars())
+    let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
+    let context = Expander::new(&|_| None, &no_files, PathBuf::new());
+    let first_line = 1;
+    Ok(Tree::of(yaml::parse(text, &context)?, first_line).scalars())
 }
 
 impl Tree {
-    fn of(field: Field<'_>, line: u32) -> Self {
-        let branch = match field.yaml {
+    /// Converts a parsed value, resolves its merge keys, and shifts its locations so that the text begins on `first_line`.
+    fn of(field: Field<'_>, first_line: u32) -> Self {
+        let content = match field.yaml {
             Yaml::Null => Branch::Null,
             Yaml::Scalar { text, .. } => Branch::Text(text),
             Yaml::List(items) => {
-                Branch::List(items.into_iter().map(|it| Self::of(it, line)).collect())
+                Branch::List(items.into_iter().map(|item| Self::of(item, first_line)).collect())
             }
             Yaml::Map(entries) => {
-                let entries = entries.into_iter().map(|(key, value)| (key, Self::of(value, line)));
+                let entries =
+                    entries.into_iter().map(|(key, value)| (key, Self::of(value, first_line)));
                 Branch::Map(merged(entries.collect()))
             }
         };
-        Self { location: field.location.below(line), branch }
+        Self { location: field.location.below(first_line), branch: content }
     }
 
-    /// The value at `path`, whose dots can be within keys or between them. The last of equal keys counts.
+    /// Returns the value at the dotted `path`. A key may itself contain dots, so `a.b` finds both `{a: {b: 1}}` and
+    /// `{a.b: 1}`. If several entries match, the last one wins.
     pub(crate) fn at(&self, path: &str) -> Option<&Self> {
         let Branch::Map(entries) = &self.branch else { return None };
-        entries.iter().rev().find_map(|(key, value)| match path.strip_prefix(key.as_str())? {
-            "" => Some(value),
-            rest => value.at(rest.strip_prefix('.')?),
+        entries.iter().rev().find_map(|(key, value)| {
+            let rest = path.strip_prefix(key.as_str())?;
+            if rest.is_empty() {
+                return Some(value);
+            }
+            value.at(rest.strip_prefix('.')?)
         })
     }
 
@@ -89,31 +101,36 @@ impl Tree {
         self.at(path)?.text()
     }
 
-    /// The number of values in it, itself included.
+    /// Returns the number of values in this tree, including its root.
     pub(crate) fn size(&self) -> usize {
         match &self.branch {
             Branch::Null | Branch::Text(_) => 1,
             Branch::List(items) => 1 + items.iter().map(Self::size).sum::<usize>(),
-            Branch::Map(entries) => 1 + entries.iter().map(|(_, it)| it.size()).sum::<usize>(),
+            Branch::Map(entries) => {
+                1 + entries.iter().map(|(_, value)| value.size()).sum::<usize>()
+            }
         }
     }
 
-    /// The bytes of its keys and texts.
+    /// Returns the total length of all keys and scalars in this tree.
     pub(crate) fn bytes(&self) -> usize {
         match &self.branch {
             Branch::Null | Branch::Text(_) => self.text().map_or(0, str::len),
             Branch::List(items) => items.iter().map(Self::bytes).sum(),
-            Branch::Map(entries) => entries.iter().map(|(key, it)| key.len() + it.bytes()).sum(),
+            Branch::Map(entries) => {
+                entries.iter().map(|(key, value)| key.len() + value.bytes()).sum()
+            }
         }
     }
 
-    /// Every single value in its order, with paths that begin here; `null` is an empty text.
+    /// Returns every scalar in file order, with paths relative to this tree. `null` becomes an empty string.
     pub(crate) fn scalars(&self) -> Vec<Scalar> {
         let mut found = Vec::new();
         self.collect(String::new(), &mut found);
         found
     }
 
+    /// Appends the scalars of this tree, whose own path is `path`, to `found`.
     fn collect(&self, path: String, found: &mut Vec<Scalar>) {
         match &self.branch {
             Branch::Null | Branch::Text(_) => {
@@ -126,29 +143,37 @@ impl Tree {
                 }
             }
             Branch::Map(entries) => {
-                entries.iter().for_each(|(key, value)| value.collect(join(&path, key), found));
+                for (key, value) in entries {
+                    value.collect(join(&path, key), found);
+                }
             }
         }
     }
 }
 
-/// A map's own keys take precedence over merged ones, and earlier merged ones over later.
+/// Replaces each `<<` among the `entries` of a map with the entries of the map, or list of maps, that it refers to.
+/// The map's own keys take precedence over merged ones, and earlier merged keys over later ones.
 fn merged(mut entries: Vec<(String, Tree)>) -> Vec<(String, Tree)> {
     let is_merge = |(key, value): &mut (String, Tree)| key == MERGE && value.text().is_none();
     let mut sources = Vec::new();
     for (_, source) in entries.extract_if(.., is_merge) {
         match source.branch {
             Branch::List(items) => sources.extend(items.into_iter().map(|item| item.branch)),
-            branch => sources.push(branch),
+            content => sources.push(content),
         }
     }
     if sources.is_empty() {
         return entries;
     }
+
     let mut keys: HashSet<String> = entries.iter().map(|(key, _)| key.clone()).collect();
     for source in sources {
-        if let Branch::Map(more) = source {
-            entries.extend(more.into_iter().filter(|(key, _)| keys.insert(key.clone())));
+        let Branch::Map(source_entries) = source else { continue };
+        for (key, value) in source_entries {
+            let is_new = keys.insert(key.clone());
+            if is_new {
+                entries.push((key, value));
+            }
         }
     }
     entries

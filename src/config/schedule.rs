@@ -1,40 +1,49 @@
-//! `tables[].schedule`.
+//! Parses `tables[].schedule`, which gives an outbox table a *schedule table*. The application inserts future events
+//! there, and the relay moves each to the outbox when it is due.
+//!
+//! A schedule table must never be read as an outbox, because its events would be sent early.
 
 use super::field::Field;
 use super::{ConfigError, TableConfig, TablePattern};
+
+/// PostgreSQL truncates longer table names.
+const MAX_IDENTIFIER_BYTES: usize = 63;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleConfig {
     /// The schedule table's name in the schema `pgoutbox`.
     pub table: String,
-    /// `init` creates it even if another client's publication would include it.
+    /// Whether `init` creates the table even if another client's publication would include it.
     pub allows_published: bool,
 }
 
-/// Whether it is any relay's schedule table, which has an outbox's columns but no events.
+/// Whether this is the schedule table of any relay. It has the columns of an outbox, but its rows are not events yet.
 pub fn is_schedule_table(schema: &str, table: &str) -> bool {
     schema == "pgoutbox" && table.starts_with("scheduled_")
 }
 
-/// `true`, `false` or a map.
+/// Parses the `schedule` of the table `schema.outbox`, which is `true`, `false` or a map. Returns `None` for `false`.
 pub(super) fn schedule(
     field: &Field<'_>,
     schema: &str,
     outbox: &str,
 ) -> Result<Option<ScheduleConfig>, ConfigError> {
-    let flag = |field: &Field<'_>| field.choice(&[("true", true), ("false", false)]);
+    let parse_flag = |field: &Field<'_>| field.choice(&[("true", true), ("false", false)]);
     let mut table = None;
     let mut allows_published = false;
     if field.is_map() {
         let fields = field.fields(&["table", "allow_published"])?;
-        // The prefix rules out the relay's other tables, and lets `check` and `drop` find every schedule.
-        let must = "must start with `scheduled_`, without a schema";
-        table = fields
-            .read("table", |it| it.valid_text(must, |name| name.starts_with("scheduled_")))?;
-        allows_published = fields.read_or("allow_published", "false", flag)?;
-    } else if !flag(field)? {
+        // The prefix prevents a clash with the relay's other tables, and lets `pgoutbox check` and `pgoutbox drop`
+        // find every schedule table.
+        let requirement = "must start with `scheduled_`, without a schema";
+        table = fields.read("table", |field| {
+            field.valid_text(requirement, |name| name.starts_with("scheduled_"))
+        })?;
+        allows_published = fields.read_or("allow_published", "false", parse_flag)?;
+    } else if !parse_flag(field)? {
         return Ok(None);
     }
+
     let table = table.unwrap_or_else(|| {
         if schema == "public" {
             format!("scheduled_{outbox}")
@@ -42,7 +51,7 @@ pub(super) fn schedule(
             format!("scheduled_{schema}_{outbox}")
         }
     });
-    if table.len() > 63 {
+    if table.len() > MAX_IDENTIFIER_BYTES {
         return Err(
             field.invalid("needs a `table` of at most 63 bytes, as in `{table: scheduled_orders}`")
         );
@@ -50,31 +59,35 @@ pub(super) fn schedule(
     Ok(Some(ScheduleConfig { table, allows_published }))
 }
 
-/// Why these tables cannot have their schedules.
+/// Checks the schedules of all outbox tables and wildcard patterns together. Returns the error message for the setting
+/// `tables` if they conflict with each other or with the source.
 pub(super) fn conflict(
     tables: &[TableConfig],
     patterns: &[TablePattern],
     has_slot: bool,
 ) -> Option<String> {
-    if patterns.iter().any(|it| it.like.schedule.is_some()) {
+    let has_scheduled_pattern = patterns.iter().any(|pattern| pattern.like.schedule.is_some());
+    if has_scheduled_pattern {
         return Some(
             "cannot have `schedule` on a pattern: list each table that needs one by its name"
                 .to_owned(),
         );
     }
-    let names: Vec<&str> =
-        tables.iter().filter_map(|it| Some(&*it.schedule.as_ref()?.table)).collect();
+
+    let schedules = tables.iter().filter_map(|table| table.schedule.as_ref());
+    let names: Vec<&str> = schedules.map(|schedule| schedule.table.as_str()).collect();
     if !has_slot && !names.is_empty() {
         return Some("has a `schedule`, which requires `source.postgres.slot`".to_owned());
     }
-    // Releases without scheduling apply a pattern to every published table, and would send the events early.
+
+    // No pattern may match a schedule table. This release would ignore the match, but an older one without scheduling
+    // would read the table as an outbox, and send its events early.
     let is_outbox = |name: &str| {
-        patterns.iter().any(|it| it.fits("pgoutbox", name))
-            || tables.iter().any(|it| it.schema == "pgoutbox" && it.table == name)
+        patterns.iter().any(|pattern| pattern.fits("pgoutbox", name))
+            || tables.iter().any(|table| table.schema == "pgoutbox" && table.table == name)
     };
-    let taken = names
-        .iter()
-        .find(|name| is_outbox(name) || names.iter().filter(|it| it == name).count() > 1)?;
+    let is_used_twice = |name: &str| names.iter().filter(|other| **other == name).count() > 1;
+    let taken = names.iter().find(|name| is_outbox(name) || is_used_twice(name))?;
     Some(format!(
         "also matches the schedule table `pgoutbox.{taken}`, or uses it twice: choose another name with `schedule: {{table: scheduled_NAME}}`"
     ))
@@ -99,6 +112,7 @@ mod tests {
                 "postgres: {url: x, slot: s, tables: [{table: a.outbox, schedule: true}, '*.*outbox']}",
                 "`pgoutbox.scheduled_a_outbox`",
             ),
+            // Both tables get the default name `scheduled_a_b_c`.
             (
                 "postgres: {url: x, slot: s, tables: [{table: a.b_c, schedule: true}, {table: a_b.c, schedule: true}]}",
                 "twice",

@@ -1,4 +1,5 @@
-//! `routes[].schema`: whose id goes in front of the payload.
+//! Parses `routes[].schema`, for payloads that the application has already encoded. The relay looks up the schema's ID
+//! in a registry and prepends it to each payload, in Confluent's wire format.
 
 use bytes::Bytes;
 
@@ -6,41 +7,44 @@ use super::ConfigError;
 use super::alerts::{EndpointConfig, endpoint};
 use super::field::Field;
 
-/// A schema in a registry that speaks Confluent's API.
+/// A schema in a registry that implements Confluent's API.
 #[derive(Clone, Debug)]
 pub struct SchemaConfig {
     pub registry: EndpointConfig,
     pub subject: String,
-    /// `None`: the latest.
+    /// The version of the subject. `None` is the latest.
     pub version: Option<u32>,
-    /// Protobuf: where the payload's message stands in its file, from outer to inner; `None` for the first.
+    /// For Protobuf, the zero-based index of the payload's message type in its `.proto` file, with one index per level
+    /// of nesting, outermost first. `None` selects the first message type.
     pub message_index: Option<Vec<u32>>,
-    /// What goes in front of a payload: empty until the [registry](crate::net::registry) has been asked.
+    /// The bytes to prepend to each payload. They are empty until [`crate::net::registry`] has looked up the ID.
     pub prefix: Bytes,
 }
 
 pub(super) fn schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigError> {
     let fields = field.fields(&["registry", "subject", "version", "message_index"])?;
-    let index = |field: &Field<'_>| {
-        let must = "must be the zero-based index of the message in its Protobuf file, as in `2` or `[2, \
+    let parse_message_index = |field: &Field<'_>| {
+        let requirement = "must be the zero-based index of the message in its Protobuf file, as in `2` or `[2, \
              0]`";
-        let places = field.one_or_more().iter();
-        let places: Vec<u32> = places
-            .map(|place| place.parsed(must, |text| text.parse().ok()))
-            .collect::<Result<_, _>>()?;
-        if places.is_empty() { Err(field.invalid(must)) } else { Ok(places) }
+        let mut indexes: Vec<u32> = Vec::new();
+        for item in field.one_or_more() {
+            indexes.push(item.parsed(requirement, |text| text.parse().ok())?);
+        }
+        if indexes.is_empty() { Err(field.invalid(requirement)) } else { Ok(indexes) }
     };
+    let example_url = "http://registry:8081";
     Ok(SchemaConfig {
-        registry: endpoint(fields.need("registry")?, "http://registry:8081")?,
+        registry: endpoint(fields.need("registry")?, example_url)?,
         subject: fields.need("subject")?.filled_text()?,
         version: fields.read("version", version)?.flatten(),
-        message_index: fields.read("message_index", index)?,
+        message_index: fields.read("message_index", parse_message_index)?,
         prefix: Bytes::new(),
     })
 }
 
-/// `None` is the latest.
+/// Parses a positive version number, or `latest`, for which it returns `None`.
 pub(super) fn version(field: &Field<'_>) -> Result<Option<u32>, ConfigError> {
+    // The outer `Option` says whether the text is valid.
     field.parsed("must be `latest` or a version number", |text| match text {
         "latest" => Some(None),
         number => number.parse().ok().filter(|number| *number > 0).map(Some),
@@ -78,7 +82,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_with_a_schema_is_named() {
-        for (wrong, error) in [
+        for (invalid_schema, error) in [
             ("{subject: s}", "`routes[0].schema.registry` is missing"),
             ("{registry: r, subject: s}", "must be a URL such as `http://registry:8081`"),
             (
@@ -90,8 +94,8 @@ mod tests {
                 "Protobuf file, as in `2`",
             ),
         ] {
-            let found = parse(wrong).unwrap_err();
-            assert!(found.contains(error), "{wrong}: {found}");
+            let found = parse(invalid_schema).unwrap_err();
+            assert!(found.contains(error), "{invalid_schema}: {found}");
         }
     }
 }

@@ -1,4 +1,8 @@
-//! `shard`: which part of an outbox a process relays, and the names that follow from that.
+//! Parses a source's `shard`, which selects the part of an outbox that this process relays, and derives each shard's
+//! slot, publication and HTTP port from one shared configuration.
+//!
+//! With `slot: orders`, shard 2 of 4 has the slot and the publication `orders_2of4`, and adds 2 to the HTTP port. The
+//! module also rejects the settings with which shards would duplicate or reorder events.
 
 use super::field::{Field, Fields};
 use super::{
@@ -6,56 +10,64 @@ use super::{
 };
 use crate::primitives::failure::Failure;
 
-/// Override `index` and set `of`, so that all shards can use one file.
+/// The environment variable that overrides `shard.index`, so that all shards can use one file.
 pub const INDEX_VARIABLE: &str = "PGOUTBOX_SHARD";
+/// The environment variable with the number of shards. If `shard.of` is also set, the two must agree.
 const COUNT_VARIABLE: &str = "PGOUTBOX_SHARDS";
 
-/// Each PostgreSQL shard costs a walsender or a poller.
+/// The maximum number of PostgreSQL shards, each of which costs the server a walsender or a poller.
 pub const MAX_SHARDS: u32 = 64;
 
-/// Slot names have at most 63 bytes, and a shard's name ends in up to `_63of64`.
+/// The maximum length of `slot` for a set. A slot name has at most 63 bytes, including a suffix of up to `_63of64`.
 const MAX_SET_NAME: usize = 56;
 
-/// The keys whose hash, or the partitions whose number, modulo `of` is `index`.
+/// One shard of a set. It relays the keys for which `hash % count == index`. With Cassandra, the number of the outbox
+/// partition takes the place of the hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
     pub index: u32,
+    /// The number of shards in the set, which is `shard.of` in the file.
     pub of: u32,
 }
 
-/// An ordinary relay is shard 0 of 1.
+/// The sharding settings of a source. An unsharded relay is shard 0 of 1.
 #[derive(Clone, Debug)]
 pub struct Sharding {
-    /// Its index is 0 if none was given.
+    /// The shard that this process relays. Its index is 0 if none was selected.
     pub own: Shard,
+    /// Whether the index is known, because it was selected or there is only one shard.
     pub has_index: bool,
     /// The column or role to hash, if the file names one.
     pub column: Option<String>,
-    /// `slot` and `publication` as the file has them.
+    /// The name of the set, which is the configured `slot` without a shard's suffix. It is `None` without a slot.
     pub set: Option<String>,
+    /// The configured `publication`, which applies only while there is a single shard.
     pub(super) publication: String,
-    /// What was added to the port of `http.listen`.
+    /// The number that is added to the port of `http.listen`, so that shards can share a host.
     pub(super) port_offset: u32,
 }
 
 impl Shard {
+    /// The only shard of an unsharded relay.
     pub const WHOLE: Self = Self { index: 0, of: 1 };
 
-    pub fn all(of: u32) -> impl Iterator<Item = Self> {
-        (0..of).map(move |index| Self { index, of })
+    /// Returns every shard of a set with `count` shards.
+    pub fn all(count: u32) -> impl Iterator<Item = Self> {
+        (0..count).map(move |index| Self { index, of: count })
     }
 
+    /// Whether this shard reads the given partition of a Cassandra outbox.
     #[cfg(feature = "cassandra")]
     pub fn has(self, partition: u32) -> bool {
         partition % self.of == self.index
     }
 
-    /// The value of the `shard` label; an ordinary relay has none.
+    /// Returns the value of the metric label `shard`, or `None` for an unsharded relay.
     pub fn label(self) -> Option<String> {
         (self.of > 1).then(|| self.index.to_string())
     }
 
-    /// The name of its slot and its state in the set `set`.
+    /// Returns the name of this shard's slot and stored state, in the set that is named `set`.
     pub fn name_in(self, set: &str) -> String {
         if self.of == 1 { set.to_owned() } else { format!("{set}_{}of{}", self.index, self.of) }
     }
@@ -66,34 +78,37 @@ impl Sharding {
         self.own.of > 1
     }
 
-    /// Whether a shard of this set has that slot.
+    /// Whether `name` is the slot of any shard of this set.
     pub fn has_slot(&self, name: &str) -> bool {
-        self.set
-            .as_ref()
-            .is_some_and(|set| Shard::all(self.own.of).any(|it| it.name_in(set) == name))
+        let Some(set) = &self.set else { return false };
+        Shard::all(self.own.of).any(|shard| shard.name_in(set) == name)
     }
 
-    /// The column or role whose hash assigns the rows of `table`.
+    /// Returns the column or role whose hash assigns the rows of `table` to shards.
     pub fn column_of<'a>(&'a self, table: &'a TableConfig) -> &'a str {
         self.column.as_ref().or(table.order_by.first()).map_or("aggregate_id", String::as_str)
     }
 }
 
 impl PostgresConfig {
-    /// The same source for another member of the set, or of a set with another count.
+    /// Returns a copy with the slot and the publication of `shard`, which may belong to a set of another size.
     #[must_use]
-    pub fn for_shard(&self, own: Shard) -> Self {
-        let slot = self.sharding.set.as_deref().map(|set| own.name_in(set));
-        let publication = slot.clone().filter(|_| own.of > 1);
+    pub fn for_shard(&self, shard: Shard) -> Self {
+        let slot = self.sharding.set.as_deref().map(|set| shard.name_in(set));
+        // Each shard needs its own row filter, so it has its own publication, which is named like its slot.
+        let publication = match &slot {
+            Some(slot) if shard.of > 1 => slot.clone(),
+            _ => self.sharding.publication.clone(),
+        };
         Self {
-            publication: publication.unwrap_or_else(|| self.sharding.publication.clone()),
+            publication,
             slot,
-            sharding: Sharding { own, ..self.sharding.clone() },
+            sharding: Sharding { own: shard, ..self.sharding.clone() },
             ..self.clone()
         }
     }
 
-    /// Why this PostgreSQL source cannot have several shards, if it cannot.
+    /// Returns the reason why this source cannot have several shards, or `None` if it can.
     pub fn obstacle_to_shards(&self) -> Option<String> {
         let Some(set) = &self.sharding.set else { return Some("shards require `slot`".into()) };
         if set.len() > MAX_SET_NAME {
@@ -111,10 +126,12 @@ impl PostgresConfig {
 }
 
 impl Sharding {
+    /// Returns the reason why the settings of `table` rule out several shards, or `None` if they do not.
     fn obstacle_in(&self, table: &TableConfig) -> Option<String> {
         let name = format!("{}.{}", table.schema, table.table);
-        let is_watched = |it: &Operation| table.on(*it) != OnOperation::Ignore;
-        if let Some(operation) = [Operation::Update, Operation::Delete].into_iter().find(is_watched)
+        let must_be_published = |operation: &Operation| table.on(*operation) != OnOperation::Ignore;
+        if let Some(operation) =
+            [Operation::Update, Operation::Delete].into_iter().find(must_be_published)
         {
             return Some(format!(
                 "shards require `on_{0}: ignore` for `{name}`: with a row filter, publishing this \
@@ -122,16 +139,20 @@ impl Sharding {
                 operation.name()
             ));
         }
-        // Without the table, a role stands for both of its default spellings.
-        let column = |part: &str| match table.columns.get(part) {
+
+        // Roles are resolved to column names. The real table is not known here, so underscores are ignored, which makes
+        // the two default spellings of a role equal, such as `aggregate_id` and `aggregateid`.
+        let normalized_column = |part: &str| match table.columns.get(part) {
             Some(ColumnConfig::Name(column)) => column.replace('_', ""),
             _ => part.replace('_', ""),
         };
-        let wanted = self.column_of(table);
+        let shard_column = self.column_of(table);
         let key = table.ordering_key();
-        key.iter().all(|part| column(part) != column(wanted)).then(|| {
+        let is_outside_key =
+            key.iter().all(|part| normalized_column(part) != normalized_column(shard_column));
+        is_outside_key.then(|| {
             format!(
-                "shard column `{wanted}` is not part of the ordering key of `{name}` (`{}`), so \
+                "shard column `{shard_column}` is not part of the ordering key of `{name}` (`{}`), so \
                  several shards would send one key",
                 key.join("`, `")
             )
@@ -142,114 +163,147 @@ impl Sharding {
 impl Config {
     /// Fails if there are several shards and none is selected.
     pub fn require_shard_index(&self) -> Result<(), Failure> {
-        let Sharding { own, has_index, .. } = *self.source.sharding();
-        let missing = || {
-            Failure::configuration(format!("`shard.of` is {}, but no shard is selected", own.of))
-                .fix(format!("add `--shard` or set `{INDEX_VARIABLE}`, from 0 to {}", own.of - 1))
-        };
-        has_index.then_some(()).ok_or_else(missing)
+        let sharding = self.source.sharding();
+        if sharding.has_index {
+            return Ok(());
+        }
+        let shard = sharding.own;
+        Err(Failure::configuration(format!("`shard.of` is {}, but no shard is selected", shard.of))
+            .fix(format!("add `--shard` or set `{INDEX_VARIABLE}`, from 0 to {}", shard.of - 1)))
     }
 
-    /// The relays that a command addresses. Each Cassandra shard has its own configuration.
+    /// Returns the configuration of each shard that a command applies to. For Cassandra, that is only this one, because
+    /// each shard has its own configuration.
     pub fn selected_shards(&self) -> Vec<Self> {
-        let shards = |set: Config<PostgresConfig>| {
-            set.selected_shards().iter().map(Config::generic).collect()
-        };
-        self.postgres().map_or_else(|| vec![self.clone()], shards)
+        match self.postgres() {
+            Some(config) => config.selected_shards().iter().map(Config::generic).collect(),
+            None => vec![self.clone()],
+        }
     }
 }
 
 impl Config<PostgresConfig> {
-    /// The configuration of another PostgreSQL shard.
+    /// Returns a copy with the slot, the publication and the HTTP port of `shard`.
     #[must_use]
     pub fn for_shard(&self, shard: Shard) -> Self {
         let mut config = Self { source: self.source.for_shard(shard), ..self.clone() };
-        let before = std::mem::replace(&mut config.source.sharding.port_offset, shard.index);
-        config.move_port(before, shard.index);
+        let old_offset = std::mem::replace(&mut config.source.sharding.port_offset, shard.index);
+        config.move_port(old_offset, shard.index);
         config
     }
 
-    /// Every member of the PostgreSQL set.
+    /// Returns the configuration of every shard of the set.
     pub fn all_shards(&self) -> Vec<Self> {
         Shard::all(self.source.sharding.own.of).map(|it| self.for_shard(it)).collect()
     }
 
-    /// The members that a command covers: all, unless `--shard` selects one.
+    /// Returns the configuration of each shard that a command applies to: all, unless `--shard` selects one.
     pub fn selected_shards(&self) -> Vec<Self> {
         if self.shard_flag.is_some() { vec![self.clone()] } else { self.all_shards() }
     }
 }
 
 impl<S> Config<S> {
-    /// Replaces the offset `before` in the HTTP port. Port 0 stays.
-    pub(super) fn move_port(&mut self, before: u32, offset: u32) {
-        if let Some(listen) = self.http_listen.as_mut().filter(|it| it.port() != 0) {
-            let port = (u32::from(listen.port()) + offset).saturating_sub(before);
+    /// Replaces `old_offset`, which the HTTP port already includes, with `new_offset`. Port 0 is left alone, because it
+    /// asks the operating system for a free port.
+    pub(super) fn move_port(&mut self, old_offset: u32, new_offset: u32) {
+        if let Some(listen) = &mut self.http_listen
+            && listen.port() != 0
+        {
+            let port = (u32::from(listen.port()) + new_offset).saturating_sub(old_offset);
             listen.set_port(u16::try_from(port).unwrap_or(u16::MAX));
         }
     }
 }
 
-/// Reads `shard` of a PostgreSQL source and the variables.
+/// Parses the `shard` of a PostgreSQL source. The caller fills in the set's name and the publication.
 pub(super) fn of_postgres(source: &Fields<'_>) -> Result<Sharding, ConfigError> {
     let fields = source.read("shard", |field| field.fields(&["index", "of", "column"]))?;
     let mut sharding = read(source, fields.as_ref(), MAX_SHARDS)?;
-    sharding.column = fields.map(|it| it.read("column", Field::filled_text)).transpose()?.flatten();
+    if let Some(fields) = fields {
+        sharding.column = fields.read("column", Field::filled_text)?;
+    }
     sharding.port_offset = sharding.own.index;
     Ok(sharding)
 }
 
-/// The same for Cassandra. An index in the file moves no port: each such file has its own.
+/// Parses the `shard` of a Cassandra source, which can have at most one shard per outbox partition. An index in the file
+/// does not change the HTTP port, because such a file belongs to one shard and can set its own port.
 #[cfg(feature = "cassandra")]
 pub(super) fn of_cassandra(source: &Fields<'_>, partitions: u32) -> Result<Sharding, ConfigError> {
     let fields = source.read("shard", |field| field.fields(&["index", "of"]))?;
     if fields.is_none() && (source.field.expander.env)(COUNT_VARIABLE).is_none() {
+        // This only records the default, so that `config show` prints it.
         source.read_or("shard", "{index: 0, of: 1}", |_| Ok(()))?;
     }
     let sharding = read(source, fields.as_ref(), partitions)?;
-    if let Some(fields) = fields.filter(|_| !sharding.has_index) {
+    if !sharding.has_index
+        && let Some(fields) = fields
+    {
+        // This fails with the usual error for a missing key.
         fields.need("index")?;
     }
     Ok(sharding)
 }
 
+/// Determines the shard's index and the number of shards from the environment and from `shard`, which is that section
+/// of `source` if the file has it. Only an index from the environment or `--shard` becomes the port offset.
 fn read(
     source: &Fields<'_>,
     shard: Option<&Fields<'_>>,
-    most: u32,
+    max_shards: u32,
 ) -> Result<Sharding, ConfigError> {
-    let variable = |name| (source.field.expander.env)(name).filter(|it| !it.is_empty());
+    let variable = |name| (source.field.expander.env)(name).filter(|value| !value.is_empty());
     let invalid = |message| ConfigError::invalid(shard.unwrap_or(source).field.location, message);
-    let must = format!("must be an integer from 1 to {most}");
-    let count = |text: &str| text.parse().ok().filter(|of| (1..=most).contains(of));
-    let given = variable(COUNT_VARIABLE)
-        .map(|text| count(&text).ok_or_else(|| invalid(format!("`{COUNT_VARIABLE}` {must}"))))
+
+    // The count can come from the environment, from the file, or from both if they agree.
+    let requirement = format!("must be an integer from 1 to {max_shards}");
+    let parse_count =
+        |text: &str| text.parse::<u32>().ok().filter(|count| (1..=max_shards).contains(count));
+    let invalid_count = || invalid(format!("`{COUNT_VARIABLE}` {requirement}"));
+    let env_count = variable(COUNT_VARIABLE)
+        .map(|text| parse_count(&text).ok_or_else(invalid_count))
         .transpose()?;
-    let written = match shard {
-        Some(shard) if given.is_none() => Some(shard.need("of")?),
-        _ => shard.and_then(|shard| shard.get("of")),
+    let count_field = match shard {
+        Some(shard) if env_count.is_none() => Some(shard.need("of")?),
+        Some(shard) => shard.get("of"),
+        None => None,
     };
-    let written = written.map(|field| field.parsed(&must, count)).transpose()?;
-    if let Some((given, written)) = given.zip(written).filter(|(given, written)| given != written) {
-        return Err(invalid(format!("`{COUNT_VARIABLE}` is {given}, but `shard.of` is {written}")));
+    let file_count =
+        count_field.map(|field| field.parsed(&requirement, parse_count)).transpose()?;
+    if let Some(env_count) = env_count
+        && let Some(file_count) = file_count
+        && env_count != file_count
+    {
+        return Err(invalid(format!(
+            "`{COUNT_VARIABLE}` is {env_count}, but `shard.of` is {file_count}"
+        )));
     }
-    let of = given.or(written).unwrap_or(1);
-    let must = format!("must be an integer from 0 to {}", of - 1);
-    let index = |text: &str| text.parse().ok().filter(|index| *index < of);
-    let wrong =
-        || invalid(format!("`--shard` or `{INDEX_VARIABLE}` {must}, because `shard.of` is {of}"));
-    let given = variable(INDEX_VARIABLE).map(|text| index(&text).ok_or_else(wrong)).transpose()?;
-    let index = match shard.and_then(|shard| shard.get("index")) {
-        Some(field) if given.is_none() => Some(field.parsed(&must, index)?),
-        _ => given,
+    let count = env_count.or(file_count).unwrap_or(1);
+
+    // An index from the environment overrides the one in the file.
+    let requirement = format!("must be an integer from 0 to {}", count - 1);
+    let parse_index = |text: &str| text.parse::<u32>().ok().filter(|index| *index < count);
+    let invalid_index = || {
+        invalid(format!(
+            "`--shard` or `{INDEX_VARIABLE}` {requirement}, because `shard.of` is {count}"
+        ))
     };
+    let env_index = variable(INDEX_VARIABLE)
+        .map(|text| parse_index(&text).ok_or_else(invalid_index))
+        .transpose()?;
+    let index = match shard.and_then(|shard| shard.get("index")) {
+        Some(field) if env_index.is_none() => Some(field.parsed(&requirement, parse_index)?),
+        _ => env_index,
+    };
+
     Ok(Sharding {
-        own: Shard { index: index.unwrap_or(0), of },
-        has_index: index.is_some() || of == 1,
+        own: Shard { index: index.unwrap_or(0), of: count },
+        has_index: index.is_some() || count == 1,
         column: None,
         set: None,
         publication: String::new(),
-        port_offset: given.unwrap_or(0),
+        port_offset: env_index.unwrap_or(0),
     })
 }
 
@@ -257,9 +311,12 @@ fn read(
 mod tests {
     use super::*;
 
+    /// Parses a source with the slot `orders` and the YAML entries `source`, in an environment with `variables`.
     fn parse(source: &str, variables: &[(&str, &str)]) -> Result<Config<PostgresConfig>, String> {
         let text = format!("source: {{postgres: {{url: x, slot: orders, {source}}}}}");
-        let env = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());
+        let env = |name: &str| {
+            variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
+        };
         Config::parse(&text, None, &env)
             .map(|it| it.postgres().unwrap())
             .map_err(|error| error.to_string())
@@ -272,6 +329,7 @@ mod tests {
 
     #[test]
     fn names_and_port_follow_from_the_shard() {
+        // The variable overrides the index in the file. The default port is 7432.
         let config = parse("shard: {index: 1, of: 4}", &[(INDEX_VARIABLE, "2")]).unwrap();
         assert_eq!(names(&config), ("orders_2of4", "orders_2of4", 7434));
         assert_eq!(names(&config.all_shards()[3]), ("orders_3of4", "orders_3of4", 7435));

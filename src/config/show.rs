@@ -1,7 +1,7 @@
-//! The configuration in force, as YAML: what the file says, and the defaults of what it leaves out.
+//! Renders the effective configuration as YAML for `config show`, with defaults added and secrets redacted.
 //!
-//! There is no list of keys here. Whoever reads a value notes what it takes: the keys that a map may have,
-//! the defaults, and what must not be shown.
+//! This module has no list of settings. While the parsers read the file, they record in [`Annotations`] which keys each
+//! map allows, which defaults they used, and which values are secret.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -10,22 +10,22 @@ use serde::ser::{Serialize, Serializer};
 
 use super::field::{Field, Yaml};
 
-/// What stands for a secret, and for the password in a URL.
+/// The text that replaces a secret, or the password in a URL.
 const HIDDEN: &str = "***";
 
-/// What readers have noted, each by the path of its field.
+/// What the parsers have recorded about the fields. Each map is keyed by a field's path, such as `source.postgres`.
 #[derive(Default)]
 pub(super) struct Notes {
     /// The keys that a map may have, in the order in which they are shown.
     pub(super) keys: RefCell<HashMap<String, Vec<String>>>,
-    /// The words that a value may be, for the test of the JSON Schema.
+    /// The allowed values of an enumerated setting, which a test compares with the JSON Schema.
     #[cfg(test)]
     pub(super) choices: RefCell<HashMap<String, Vec<String>>>,
-    /// Keys that a map lacks, each with its default as YAML.
+    /// The keys that the file omits from a map, each with its default as YAML.
     defaults: RefCell<HashMap<String, Vec<(String, &'static str)>>>,
-    /// Secrets, each with what may be shown of it.
+    /// The redacted text to print for a secret.
     secrets: RefCell<HashMap<String, String>>,
-    /// The usual spelling of a value that was written in another one.
+    /// The canonical spelling of a boolean that was written differently, such as `true` for `YES`.
     spellings: RefCell<HashMap<String, String>>,
 }
 
@@ -40,11 +40,12 @@ impl Notes {
         self.choices.borrow_mut().insert(field.path.clone(), words.map(str::to_owned).collect());
     }
 
+    /// Records that `map` omits `key`, whose default is `yaml`. If a key is read twice, the first default is kept.
     pub(super) fn lacking(&self, map: &Field<'_>, key: &str, yaml: &'static str) {
         let mut defaults = self.defaults.borrow_mut();
-        let of_map = defaults.entry(map.path.clone()).or_default();
-        if of_map.iter().all(|(known, _)| known != key) {
-            of_map.push((key.to_owned(), yaml));
+        let map_defaults = defaults.entry(map.path.clone()).or_default();
+        if map_defaults.iter().all(|(known, _)| known != key) {
+            map_defaults.push((key.to_owned(), yaml));
         }
     }
 
@@ -52,18 +53,20 @@ impl Notes {
         self.spellings.borrow_mut().insert(field.path.clone(), word.to_owned());
     }
 
-    /// Hides all of `field`, but for what is `harmless`.
-    pub(super) fn secret(&self, field: &Field<'_>, harmless: &str) {
-        self.secrets.borrow_mut().insert(field.path.clone(), format!("{harmless}{HIDDEN}"));
+    /// Records that `field` is a secret, which is printed as `visible_prefix` followed by [`REDACTED`].
+    pub(super) fn secret(&self, field: &Field<'_>, visible_prefix: &str) {
+        self.secrets.borrow_mut().insert(field.path.clone(), format!("{visible_prefix}{HIDDEN}"));
     }
 }
 
-/// The whole file, after it has been read, as YAML that would be read alike.
+/// Renders the file as YAML that parses to the same configuration, apart from the secrets. The parsers must have read
+/// `root` first.
 pub(super) fn show(root: &Field<'_>) -> String {
-    // Only a map whose keys are no texts could fail, and a text takes whatever is written.
+    // Serialization cannot fail, because all map keys are strings and the output goes to a `String`.
     serde_saphyr::to_string(&Shown(root)).unwrap_or_default()
 }
 
+/// Serializes a field with its defaults added and its secrets redacted.
 struct Shown<'a>(&'a Field<'a>);
 
 impl Serialize for Shown<'_> {
@@ -72,6 +75,7 @@ impl Serialize for Shown<'_> {
         match &field.yaml {
             Yaml::Scalar { text, .. } => scalar(&shown_text(field, text), serializer),
             Yaml::List(items) => serializer.collect_seq(items.iter().map(Shown)),
+            // An empty value stays `null`, unless a parser has read it as a map, which may have defaults.
             Yaml::Null if !field.expander.notes.keys.borrow().contains_key(&field.path) => {
                 serializer.serialize_unit()
             }
@@ -83,62 +87,69 @@ impl Serialize for Shown<'_> {
     }
 }
 
-/// What the map has and what it lacks, in the usual order; names of the user's choice in the file's.
+/// Returns the entries of `map` and the defaults of its omitted keys, in the order in which the parser lists the keys.
+/// User-defined keys keep their order in the file.
 fn entries<'a>(map: &Field<'a>) -> Vec<(String, Field<'a>)> {
-    let notes = &map.expander.notes;
+    let annotations = &map.expander.notes;
     let mut entries = if let Yaml::Map(entries) = &map.yaml { entries.clone() } else { Vec::new() };
-    for (key, yaml) in notes.defaults.borrow().get(&map.path).into_iter().flatten() {
-        entries.extend(map.default(key, yaml).map(|value| (key.clone(), value)));
+    for (key, yaml) in annotations.defaults.borrow().get(&map.path).into_iter().flatten() {
+        if let Ok(value) = map.default(key, yaml) {
+            entries.push((key.clone(), value));
+        }
     }
-    if let Some(keys) = notes.keys.borrow().get(&map.path) {
+    if let Some(keys) = annotations.keys.borrow().get(&map.path) {
         entries.sort_by_key(|(key, _)| keys.iter().position(|known| known == key));
     }
     entries
 }
 
-/// Numbers and switches without the quotes that a text of their form would need.
+/// Serializes integers and booleans with their own types, because as strings they would be printed in quotes.
 fn scalar<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     match (text, text.parse::<u64>()) {
         ("true" | "false", _) => serializer.serialize_bool(text == "true"),
+        // A text such as `007` must stay a string to keep its form.
         (_, Ok(number)) if number.to_string() == text => serializer.serialize_u64(number),
         _ => serializer.serialize_str(text),
     }
 }
 
+/// Returns the text to print for a scalar, where `written` is its unexpanded text in the file.
 fn shown_text(field: &Field<'_>, written: &str) -> String {
     if let Some(word) = field.expander.notes.spellings.borrow().get(&field.path) {
         return word.clone();
     }
     match field.expander.notes.secrets.borrow().get(&field.path) {
-        // It says where the secret is, and nothing of it.
+        // A reference only says where the secret is stored, so it is safe to print.
         Some(_) if is_reference(written) => written.to_owned(),
-        Some(harmless) => harmless.clone(),
+        Some(redacted) => redacted.clone(),
         None => without_password(&field.expander.resolved(written)),
     }
 }
 
-/// Whether it is one `${env:NAME}` or `${file:PATH}` and nothing else, not even a default.
+/// Whether `text` is exactly one `${env:NAME}` or `${file:PATH}`, without a `:-default`, which could be a secret.
 fn is_reference(text: &str) -> bool {
     let inner = text.strip_prefix("${").and_then(|text| text.strip_suffix('}'));
     inner.is_some_and(|inner| !inner.contains('}') && !inner.contains(":-"))
 }
 
-/// A URL's password ends at the last `@`, whatever is in it. One among `key=value` pairs may end anywhere.
+/// Redacts the password if `text` is a connection string. In a URL, the password ends at the last `@`. Among
+/// `key=value` pairs, its end is not certain, so the whole text is redacted.
 fn without_password(text: &str) -> String {
-    // .NET also calls it `Pwd` or `Psw`, and allows spaces in keywords.
-    let lower = text.split_whitespace().collect::<String>().to_ascii_lowercase();
-    let is_short = |part: &str| part.starts_with("pwd=") || part.starts_with("psw=");
-    if lower.contains("password") && lower.contains('=') || lower.split(';').any(is_short) {
+    // .NET also calls the password `Pwd` or `Psw`, and allows spaces in keywords.
+    let normalized = text.split_whitespace().collect::<String>().to_ascii_lowercase();
+    let has_password_key = normalized.contains("password") && normalized.contains('=');
+    let has_abbreviated_key = |pair: &str| pair.starts_with("pwd=") || pair.starts_with("psw=");
+    if has_password_key || normalized.split(';').any(has_abbreviated_key) {
         return HIDDEN.to_owned();
     }
-    let parts = text.split_once("://").and_then(|(scheme, rest)| {
-        let (login, place) = rest.rsplit_once('@')?;
-        Some((scheme, login.split_once(':')?.0, place))
-    });
-    match parts {
-        Some((scheme, user, place)) => format!("{scheme}://{user}:{HIDDEN}@{place}"),
-        None => text.to_owned(),
+
+    if let Some((scheme, rest)) = text.split_once("://")
+        && let Some((userinfo, address)) = rest.rsplit_once('@')
+        && let Some((user, _password)) = userinfo.split_once(':')
+    {
+        return format!("{scheme}://{user}:{HIDDEN}@{address}");
     }
+    text.to_owned()
 }
 
 #[cfg(test)]

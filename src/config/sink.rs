@@ -1,4 +1,7 @@
-//! `sinks`, and what the kinds of sinks differ in as far as the configuration goes.
+//! Parses the `sinks` section, including the settings of Kafka sinks. The other kinds of sinks have their own modules.
+//!
+//! The methods of [`SinkConfig`] describe how the kinds differ, so that other code need not match on them. The parser
+//! rejects the librdkafka properties that would break the relay's guarantees on delivery and order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -19,8 +22,11 @@ use super::{
     NatsConfig, RabbitMqConfig, Secret, is_plain, kafka_token,
 };
 
-/// `SinkIndex` is a byte.
+/// The relay indexes its sinks by a `u8`.
 const MAX_SINKS: usize = 255;
+
+/// The upper limit of a Kafka sink's `max_producers`.
+const MAX_PRODUCERS: usize = 64;
 
 /// The keys of a route that name its destination, for all kinds of sinks.
 pub(super) const DESTINATION_KEYS: [&str; 5] =
@@ -33,21 +39,21 @@ pub enum SinkConfig {
     Http(Box<HttpSinkConfig>),
     Nats(NatsConfig),
     Stdout,
-    /// Only benchmarks and tests name it.
+    /// This sink discards its events. Only benchmarks and tests configure it.
     Null,
 }
 
 #[derive(Clone, Debug)]
 pub struct KafkaConfig {
-    /// `host:port`, at least one.
+    /// The bootstrap servers, each as `host:port`. There is at least one.
     pub brokers: Vec<String>,
-    /// librdkafka's own properties, checked against those that the guarantees need.
+    /// The librdkafka properties by name. None of them overrides a property that the relay's guarantees depend on.
     pub properties: BTreeMap<String, Secret>,
-    /// Where `sasl.password` is read again.
+    /// The file that `sasl.password` refers to, if any. The sink reads it again, so that the password can be rotated.
     pub password_file: Option<PathBuf>,
-    /// What it logs in with, if that is a token.
+    /// The source of the tokens, if the sink authenticates with SASL OAUTHBEARER.
     pub tokens: Option<KafkaTokens>,
-    /// How missing topics are created; `None`: not by us.
+    /// How missing topics are created. With `None`, the relay creates none.
     pub create_topics: Option<CreateTopics>,
     /// The initial size and lower limit of the producer pool, at most `max_producers`.
     pub min_producers: usize,
@@ -58,7 +64,7 @@ pub struct KafkaConfig {
 }
 
 impl SinkConfig {
-    /// OpenTelemetry's `messaging.system`.
+    /// Returns the value of the OpenTelemetry attribute `messaging.system`.
     pub fn messaging_system(&self) -> &'static str {
         match self {
             Self::Kafka(_) => "kafka",
@@ -69,7 +75,8 @@ impl SinkConfig {
         }
     }
 
-    /// `None` if a destination is an exchange and a routing key.
+    /// Returns the rules for the sink's destination names, or `None` for RabbitMQ, whose destination is an exchange
+    /// with a routing key.
     pub fn name_rules(&self) -> Option<&'static NameRules> {
         match self {
             Self::Kafka(_) | Self::Stdout | Self::Null => Some(&TOPIC),
@@ -79,18 +86,19 @@ impl SinkConfig {
         }
     }
 
-    /// What its destinations are called.
+    /// Returns the sink's term for a destination: `topic`, `exchange`, `path` or `subject`.
     pub fn destination_word(&self) -> &'static str {
         self.name_rules().map_or("exchange", |rules| rules.word)
     }
 
+    /// Returns how the sink's protocol carries CloudEvents attributes in headers.
     pub(super) fn cloudevents_binding(&self) -> CloudEventsBinding {
-        let plain = CloudEventsBinding::KAFKA;
-        let http = CloudEventsBinding { prefix: "ce-", is_percent_encoded: true, ..plain };
+        let kafka = CloudEventsBinding::KAFKA;
+        let http = CloudEventsBinding { prefix: "ce-", is_percent_encoded: true, ..kafka };
         match self {
-            Self::Kafka(_) | Self::Stdout | Self::Null => plain,
-            // The binding prefers this to `cloudEvents:`, which JMS cannot read.
-            Self::RabbitMq(_) => CloudEventsBinding { prefix: "cloudEvents_", ..plain },
+            Self::Kafka(_) | Self::Stdout | Self::Null => kafka,
+            // The AMQP binding prefers this prefix to `cloudEvents:`, which JMS clients cannot read.
+            Self::RabbitMq(_) => CloudEventsBinding { prefix: "cloudEvents_", ..kafka },
             Self::Http(_) => http,
             Self::Nats(_) => CloudEventsBinding { content_type: "ce-datacontenttype", ..http },
         }
@@ -128,18 +136,23 @@ impl SinkConfig {
         }
     }
 
-    /// Whether both connect to the same servers. `with_client_settings` also compares what the client could reject.
+    /// Whether both sinks connect to the same servers. With `with_client_settings`, Kafka sinks must also have the same
+    /// librdkafka properties, because those can cause errors in the client itself.
     pub fn has_same_servers(&self, other: &Self, with_client_settings: bool) -> bool {
         match self {
             Self::Kafka(a) => {
-                matches!(other, Self::Kafka(b) if a.brokers == b.brokers && (!with_client_settings || a.properties == b.properties))
+                let Self::Kafka(b) = other else { return false };
+                a.brokers == b.brokers && (!with_client_settings || a.properties == b.properties)
             }
             Self::RabbitMq(a) => {
                 let Self::RabbitMq(b) = other else { return false };
-                let [a, b] = [a, b].map(|config| {
-                    config.servers.iter().map(|it| (&it.host, it.port, &it.vhost, &it.username))
+                let [own_servers, other_servers] = [a, b].map(|config| {
+                    config
+                        .servers
+                        .iter()
+                        .map(|url| (&url.host, url.port, &url.vhost, &url.username))
                 });
-                a.eq(b)
+                own_servers.eq(other_servers)
             }
             Self::Http(a) => {
                 matches!(other, Self::Http(b) if a.endpoint.address == b.endpoint.address)
@@ -149,14 +162,15 @@ impl SinkConfig {
         }
     }
 
-    /// Only Kafka's cost depends on the number of requests, and an explicit `linger.ms` takes precedence.
+    /// Whether the relay may delay this sink's events to form larger batches. That helps only Kafka, whose cost depends
+    /// on the number of requests. An explicit `linger.ms`, or its alias, turns it off.
     pub fn batches_adaptively(&self) -> bool {
         let Self::Kafka(KafkaConfig { properties, .. }) = self else { return false };
         ["linger.ms", "queue.buffering.max.ms"].iter().all(|name| !properties.contains_key(*name))
     }
 
-    /// Without a slot that outlives the connection, a broker would never get what is written while the
-    /// relay is away: guarantee 4 could not be kept.
+    /// Whether the sink requires a persistent slot. With a temporary one, the events that are written while the relay
+    /// is down would never be delivered.
     fn needs_slot(&self) -> bool {
         match self {
             Self::Kafka(_) | Self::RabbitMq(_) | Self::Http(_) | Self::Nats(_) => true,
@@ -164,39 +178,48 @@ impl SinkConfig {
         }
     }
 
-    /// Certificates and keys that its client reads only once. Other connections read theirs by themselves.
+    /// Returns the certificate and key files that the sink's client reads only once, so that a change needs a reload.
+    /// RabbitMQ and NATS read theirs again for each connection.
     pub(super) fn files(&self) -> Vec<PathBuf> {
         match self {
-            // librdkafka's names: `ssl.ca.location`, `ssl.certificate.location`, `ssl.key.location`, ….
+            // librdkafka's file properties are named like `ssl.ca.location` and `ssl.key.location`.
             Self::Kafka(kafka) => {
                 let files = kafka.properties.iter().filter(|(name, _)| name.ends_with(".location"));
                 files.map(|(_, path)| PathBuf::from(path.expose())).collect()
             }
             Self::Http(http) => {
                 let tls = http.endpoint.tls.clone();
-                tls.identity.into_iter().flat_map(<[PathBuf; 2]>::from).chain(tls.ca_file).collect()
+                let mut files = Vec::new();
+                if let Some((cert_file, key_file)) = tls.identity {
+                    files.extend([cert_file, key_file]);
+                }
+                files.extend(tls.ca_file);
+                files
             }
             Self::RabbitMq(_) | Self::Nats(_) | Self::Stdout | Self::Null => Vec::new(),
         }
     }
 }
 
-/// A sink's name and settings. Only an inspection continues without the settings.
+/// A sink's name and settings. The settings are `None` if they are invalid and `config validate` has continued.
 pub(super) type DeclaredSink = (String, Option<SinkConfig>);
 
-/// All sinks in the file's order.
-pub(super) fn sinks(field: &Field<'_>, has_slot: bool) -> Result<Vec<DeclaredSink>, ConfigError> {
+/// Parses all sinks in file order. `has_durable_position` is false for a PostgreSQL source without `slot`.
+pub(super) fn sinks(
+    field: &Field<'_>,
+    has_durable_position: bool,
+) -> Result<Vec<DeclaredSink>, ConfigError> {
     let mut sinks = Vec::new();
     for (name, settings) in field.named()? {
-        let wrong = |message| field.record(ConfigError::invalid(settings.key_location, message));
+        let reject = |message| field.record(ConfigError::invalid(settings.key_location, message));
         if !is_plain(name) {
-            wrong(format!(
+            reject(format!(
                 "invalid sink name `{name}`: use only letters, digits, `_`, `-` and `.`"
             ))?;
         }
         let sink = settings.recover(sink)?;
-        if sink.as_ref().is_some_and(SinkConfig::needs_slot) && !has_slot {
-            wrong(format!(
+        if sink.as_ref().is_some_and(SinkConfig::needs_slot) && !has_durable_position {
+            reject(format!(
                 "sink `{name}` needs `source.postgres.slot`: without a persistent slot, events \
                  written while the relay is stopped would be lost"
             ))?;
@@ -210,6 +233,7 @@ pub(super) fn sinks(field: &Field<'_>, has_slot: bool) -> Result<Vec<DeclaredSin
     }
 }
 
+/// Parses one sink, which is a map whose only key is the kind of sink.
 fn sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
     field.fields(&["kafka", "rabbitmq", "http", "nats", "stdout", "null"])?;
     let [(kind, settings)] = *field.named()? else {
@@ -222,6 +246,7 @@ fn sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
         "rabbitmq" => rabbitmq(settings).map(SinkConfig::RabbitMq),
         "http" => http_sink(settings).map(|it| SinkConfig::Http(it.into())),
         "nats" => nats(settings).map(SinkConfig::Nats),
+        // These sinks have no settings, so any key is an error.
         "stdout" => settings.fields(&[]).map(|_| SinkConfig::Stdout),
         "null" => settings.fields(&[]).map(|_| SinkConfig::Null),
         _ => Err(field.invalid("has an unknown type")),
@@ -239,6 +264,7 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "max_producers",
         "producer_expiry",
     ])?;
+    // "unset:9092" is a placeholder, with which `config validate` continues after an error.
     let brokers = fields.require("brokers", "unset:9092", brokers)?;
     let (mut properties, password_file) =
         fields.read("properties", properties)?.unwrap_or_default();
@@ -246,22 +272,21 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
     let iam = fields.read("aws_iam", super::aws::aws_iam)?;
     let tokens = kafka_token::tokens(field, command, iam, &mut properties)?;
     let create_topics = fields.read("create_topics", create_topics)?;
-    let max_producers = fields.read_or("max_producers", "8", |it| {
-        it.count()
-            .ok()
-            .filter(|count| *count <= 64)
-            .ok_or_else(|| it.invalid("must be an integer from 1 to 64"))
+
+    let max_producers = fields.read_or("max_producers", "8", |value| match value.count() {
+        Ok(count) if count <= MAX_PRODUCERS => Ok(count),
+        _ => Err(value.invalid("must be an integer from 1 to 64")),
     })?;
     let min_producers = fields.read_or("min_producers", "1", |value| {
         let count = value.count()?;
         if count > max_producers {
-            let must = format!("must not exceed `max_producers`, which is {max_producers}");
-            return Err(value.invalid(&must));
+            let requirement = format!("must not exceed `max_producers`, which is {max_producers}");
+            return Err(value.invalid(&requirement));
         }
         Ok(count)
     })?;
     let producer_expiry =
-        fields.read("producer_expiry", |it| it.duration(Duration::from_millis(1)))?;
+        fields.read("producer_expiry", |value| value.duration(Duration::from_millis(1)))?;
     Ok(KafkaConfig {
         brokers,
         properties,
@@ -274,7 +299,7 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
     })
 }
 
-/// A list, or one text with commas, as environment variables have it.
+/// Parses the brokers from a list or from a comma-separated string, which suits an environment variable.
 fn brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     let has_port = |broker: &str| match broker.rsplit_once(':') {
         Some((host, port)) => !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0),
@@ -298,6 +323,7 @@ fn brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     Ok(brokers)
 }
 
+/// Parses the librdkafka properties. Returns them by name, with the file that `sasl.password` refers to, if any.
 fn properties(
     field: &Field<'_>,
 ) -> Result<(BTreeMap<String, Secret>, Option<PathBuf>), ConfigError> {
@@ -309,11 +335,13 @@ fn properties(
             field.record(ConfigError::invalid(property.key_location, message))?;
             continue;
         }
-        // librdkafka removes this prefix from a name that it does not know. Releases before 0.3.0 accepted such names.
+        // librdkafka strips `topic.` from a name that it does not know, which would bypass the check above. Releases
+        // before 0.3.0 accepted such names, so they are ignored with a warning instead of being rejected.
         if let Some(reason) = name.strip_prefix("topic.").and_then(refused) {
             warn!(fix = "remove the property", "ignoring the Kafka property `{name}`: {reason}");
             continue;
         }
+
         let value = match name {
             "sasl.password" => {
                 let (password, file) = secret_and_file(property)?;
@@ -323,12 +351,15 @@ fn properties(
             name if is_secret(name) => property.secret()?,
             _ => Secret::new(property.text()?),
         };
-        if matches!(name, "sasl.mechanism" | "sasl.mechanisms") {
-            mechanism(value.expose()).or_else(|must| field.record(property.invalid(&must)))?;
+        if matches!(name, "sasl.mechanism" | "sasl.mechanisms")
+            && let Err(requirement) = mechanism(value.expose())
+        {
+            field.record(property.invalid(&requirement))?;
         }
         properties.insert(name.to_owned(), value);
     }
-    // librdkafka would take GSSAPI if no mechanism is given.
+
+    // Without a mechanism, librdkafka would default to GSSAPI, which is not supported.
     let has_mechanism = properties.keys().any(|name| name.starts_with("sasl.mechanism"));
     let protocol = properties.get("security.protocol").map_or("", Secret::expose);
     if protocol.to_ascii_lowercase().starts_with("sasl_") && !has_mechanism {
@@ -342,7 +373,7 @@ fn is_secret(name: &str) -> bool {
     ["password", "secret", ".pem"].iter().any(|part| name.contains(part))
 }
 
-/// Why the user may not set librdkafka's property `name`; `None` if they may.
+/// Returns the reason why the user may not set the librdkafka property `name`, or `None` if it is allowed.
 ///
 /// Names are those of librdkafka's CONFIGURATION.md, with their aliases.
 fn refused(name: &str) -> Option<&'static str> {

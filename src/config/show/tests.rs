@@ -1,4 +1,6 @@
-//! What `config show` prints.
+//! Tests that the output of `config show` includes the defaults, can be parsed again, and reveals no secret.
+//!
+//! Every secret in these tests is `hush`, so that a leak is easy to detect.
 
 use serde_json::Value;
 
@@ -64,24 +66,28 @@ fn what_is_shown_has_the_defaults() {
 
 #[test]
 fn what_is_shown_would_be_read_alike() {
+    // These are the complete sample configurations of the parser's own tests.
     for text in [WHOLE, RABBITMQ] {
         let shown = parse(text).unwrap().shown;
         assert_eq!(parse(&shown).unwrap().shown, shown);
     }
 }
 
-/// Each default in the documentation's table is the one that is in force, and is shown.
+/// Each default in the tables of docs/configuration.md must equal the one that `config show` prints.
 #[test]
 fn the_documentation_has_the_defaults() {
-    /// `NAME` and `[]` stand for any.
+    /// Returns the first value at `path`, in which `NAME` matches any key of a map, and `[]` any item of a list.
     fn find<'a>(value: &'a Value, path: &[&str]) -> Option<&'a Value> {
         match path {
             [] => Some(value),
-            ["NAME", rest @ ..] => value.as_object()?.values().find_map(|it| find(it, rest)),
-            ["[]", rest @ ..] => value.as_array()?.iter().find_map(|it| find(it, rest)),
+            ["NAME", rest @ ..] => value.as_object()?.values().find_map(|child| find(child, rest)),
+            ["[]", rest @ ..] => value.as_array()?.iter().find_map(|child| find(child, rest)),
             [key, rest @ ..] => find(value.get(key)?, rest),
         }
     }
+
+    // The configuration has every kind of sink and route, so that all their defaults appear. The first argument has
+    // the settings of the source, including a slot, and the second has the other sections.
     let text = with(
         &format!("{SLOT}    messages: [{{prefix: a}}]\n"),
         "sinks: {a: {kafka: {brokers: h:1}}, b: {rabbitmq: {url: amqp://h}}, \
@@ -89,24 +95,29 @@ fn the_documentation_has_the_defaults() {
          routes: [{match: {x: y}, sink: a}, {match: {x: c}, sink: c}, {match: {x: d}, sink: d}, {sink: b}]\n",
     );
     let shown: Value = serde_saphyr::from_str(&parse(&text).unwrap().shown).unwrap();
+
+    // A table row is checked if its first two cells, the key and the default, are each a single code span.
     let documentation = std::fs::read_to_string("docs/configuration.md").unwrap();
     let mut checked = 0;
     for row in documentation.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split(" | ").collect();
-        let code = |cell: &str| {
+        let code_span = |cell: &str| {
             let text = cell.trim_start_matches("| ").strip_prefix('`')?.strip_suffix('`')?;
             (!text.contains('`')).then(|| text.to_owned())
         };
-        let (Some(key), Some(default)) = (code(cells[0]), code(cells[1])) else { continue };
+        let (Some(key), Some(default)) = (code_span(cells[0]), code_span(cells[1])) else {
+            continue;
+        };
         let path = key.replace("[]", ".[]");
         let found = find(&shown, &path.split('.').collect::<Vec<_>>());
         assert_eq!(found, Some(&serde_saphyr::from_str(&default).unwrap()), "{key}");
         checked += 1;
     }
+    // A change in the table's format must not let the test pass without checking anything.
     assert!(checked > 15, "only {checked} rows");
 }
 
-/// Secrets wherever there can be one, in each way of writing them.
+/// The secrets are written as literals, as variables, as defaults of variables, and within URLs.
 #[test]
 fn what_is_shown_has_no_secret() {
     let env = |name: &str| match name {
@@ -148,6 +159,7 @@ alerts:
     url: https://hooks.example.com/***
     bearer_token: "***"
     "#);
+
     for url in ["host=db user=me password = 'hush'", "postgres://me@db/shop?password=hush"] {
         let config = parse(&format!("source: {{postgres: {{url: \"{url}\"}}}}")).unwrap();
         assert!(!config.shown.contains("hush"), "{}", config.shown);
