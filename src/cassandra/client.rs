@@ -1,4 +1,6 @@
-//! A connection to the cluster. It never retries a statement or lowers its consistency.
+//! Runs CQL statements for the whole Cassandra backend, and converts the driver's errors to [`Failure`]s.
+//!
+//! The client never retries a statement or lowers its consistency. Its methods take a `table` only to name it in errors.
 
 mod value;
 mod error;
@@ -20,13 +22,18 @@ pub use self::value::{Cells, Param, Rows};
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 
-/// Statements that one call has in flight.
+/// The maximum number of statements that one call has in flight.
 const CONCURRENCY: usize = 64;
 const PAGE_ROWS: i32 = 500;
+/// The maximum size of a batch's values, which is far below the server's limit for a mutation.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_STATEMENTS: usize = 500;
 
+/// A connection to the cluster, which its clones share.
 #[derive(Clone, Debug)]
 pub struct Client {
     session: Arc<RenewingSession>,
+    /// The login name, for the `GRANT` statements that a fix suggests.
     user: Option<String>,
 }
 
@@ -43,13 +50,14 @@ pub struct Query {
     values: Vec<Param>,
 }
 
-/// The pages of one result.
+/// Fetches the result of one query page by page.
 #[derive(Debug)]
 pub struct Pager<'a> {
     client: &'a Client,
     table: &'a TableName,
     query: Query,
     consistency: Consistency,
+    /// Where the next page starts, or `None` after the last page.
     state: Option<PagingState>,
 }
 
@@ -59,12 +67,12 @@ impl Client {
         Ok(Self { session, user: config.login.as_ref().map(|(user, _)| user.clone()) })
     }
 
-    /// The data center of each node.
+    /// Returns the data center of each node, sorted. A name occurs once per node.
     pub fn datacenters(&self) -> Vec<String> {
         connect::datacenters(self.session.current().get_session())
     }
 
-    /// Runs a statement whose result is small. `table` is for error messages.
+    /// Runs a statement without paging, so its result must be small.
     pub async fn run(
         &self,
         table: &TableName,
@@ -72,15 +80,14 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Rows, Failure> {
         let session = self.session.current();
-        let result = session.execute_unpaged(query.statement(consistency), &query.values);
-        Rows::of(
-            Box::pin(result)
-                .await
-                .map_err(|error| self.failure(table, &query.text, Some(consistency), &error))?,
-        )
+        let execution = session.execute_unpaged(query.statement(consistency), &query.values);
+        let result = Box::pin(execution)
+            .await
+            .map_err(|error| self.failure(table, &query.text, Some(consistency), &error))?;
+        Rows::of(result)
     }
 
-    /// Runs statements concurrently, and returns their results in order.
+    /// Runs statements concurrently, and returns their results in order. Fails as soon as one of them fails.
     pub async fn run_all(
         &self,
         table: &TableName,
@@ -95,7 +102,8 @@ impl Client {
         Ok(results)
     }
 
-    /// The same with a result for each statement. After a failure, later statements may be omitted.
+    /// Runs statements concurrently, and returns the success or failure of each, in order. After a failure, later
+    /// statements may not be run, and then have no result.
     pub async fn run_each(
         &self,
         table: &TableName,
@@ -113,11 +121,13 @@ impl Client {
         results
     }
 
-    /// Writes to one partition atomically, at `QUORUM`. A condition is evaluated at `SERIAL`.
+    /// Writes to one partition atomically, at `QUORUM`. An `IF` condition is evaluated at `SERIAL`.
     pub async fn batch(&self, table: &TableName, queries: &[Query]) -> Result<Rows, Failure> {
         let mut batch = Batch::new(BatchType::Unlogged);
         batch.set_consistency(Consistency::Quorum);
-        queries.iter().for_each(|query| batch.append_statement(&*query.text));
+        for query in queries {
+            batch.append_statement(&*query.text);
+        }
         let values: Vec<&[Param]> = queries.iter().map(|query| &*query.values).collect();
         let result = Box::pin(self.session.current().batch(&batch, values)).await;
         Rows::of(result.map_err(|error| self.failure(table, "BATCH", None, &error))?)
@@ -139,6 +149,7 @@ impl Client {
         result.map(drop).map_err(|error| self.failure(table, statement, None, &error))
     }
 
+    /// Classifies a statement's error. `consistency` is the level that the caller chose, or `None` for batches and DDL.
     fn failure(
         &self,
         table: &TableName,
@@ -151,6 +162,7 @@ impl Client {
 }
 
 impl Pager<'_> {
+    /// Fetches the rows of the next page, or returns `None` after the last page.
     pub async fn next(&mut self) -> Result<Option<Vec<Cells>>, Failure> {
         let Self { client, table, query, consistency, state } = self;
         let Some(from) = state.clone() else { return Ok(None) };
@@ -181,7 +193,7 @@ impl Query {
         Self { text: text.into(), values: values.into() }
     }
 
-    /// The approximate size of its values, in bytes.
+    /// Returns the approximate size of the statement's values, in bytes.
     pub fn size(&self) -> usize {
         self.values.iter().map(Param::size).sum()
     }
@@ -198,6 +210,7 @@ impl TableName {
         Self { keyspace: keyspace.to_owned(), table: table.to_owned() }
     }
 
+    /// Returns the qualified name, quoted for CQL.
     pub fn cql(&self) -> String {
         format!("{}.{}", identifier(&self.keyspace), identifier(&self.table))
     }
@@ -209,24 +222,28 @@ impl fmt::Display for TableName {
     }
 }
 
+/// Quotes a name as a CQL identifier.
 pub fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
+/// Quotes text as a CQL string literal.
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Splits writes to one partition into batches of about 1 MiB, far below the server's limit for a mutation.
+/// Splits writes to one partition into batches of limited size, keeping their order.
 pub fn batches(queries: Vec<Query>) -> Vec<Vec<Query>> {
     let mut batches = Vec::<Vec<Query>>::new();
-    let mut size = 0;
+    let mut batch_bytes = 0;
     for query in queries {
-        size += query.size();
-        match batches.last_mut().filter(|batch| size <= 1 << 20 && batch.len() < 500) {
-            Some(batch) => batch.push(query),
-            None => {
-                size = query.size();
+        batch_bytes += query.size();
+        match batches.last_mut() {
+            Some(batch) if batch_bytes <= MAX_BATCH_BYTES && batch.len() < MAX_BATCH_STATEMENTS => {
+                batch.push(query)
+            }
+            _ => {
+                batch_bytes = query.size();
                 batches.push(vec![query]);
             }
         }

@@ -1,31 +1,41 @@
-//! The keys of which an old row was sent. Their later rows must follow again, or a compacted topic would keep the old value.
+//! Remembers the message keys for which an old row was sent, because it arrived late or an operator resent it.
+//!
+//! The later rows of such a key are its *followers*. They must be sent again after the old row, or a compacted topic would
+//! keep the old value.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 
-/// Further keys go into a Bloom filter.
+/// The maximum number of keys in the hash set. Further keys go into a Bloom filter, which bounds the memory.
 const MAX_EXACT: usize = 200_000;
-/// With 5 million keys, 0.5% of the others are false positives.
+/// The size of the Bloom filter. With 5 million keys in it, its false positive rate is 0.5%.
 const FILTER_BYTES: usize = 8 << 20;
 const FILTER_HASHES: u64 = 4;
+const EXACT_HASH_SEED: u64 = 0;
 
-/// Holds hashes. A false positive only adds duplicates.
+/// The set of keys whose followers must be sent. It can have false positives, which only cause duplicates.
 #[derive(Debug, Default)]
 pub struct Followers {
+    /// The hashes of the first [`MAX_EXACT_KEYS`] keys.
     exact: HashSet<u64>,
+    /// The Bloom filter for the remaining keys. It is empty until it is needed.
     filter: Vec<u8>,
     count: usize,
 }
 
 impl Followers {
-    /// A row without a key has no followers.
+    /// Adds a row's key. `None` is ignored, because a row without a key has no followers.
     pub fn insert(&mut self, key: Option<&[u8]>) {
-        let Some(key) = key.filter(|_| !self.contains(key)) else { return };
+        let Some(key) = key else { return };
+        if self.contains(Some(key)) {
+            return;
+        }
+
         self.count += 1;
         if self.exact.len() < MAX_EXACT {
-            self.exact.insert(hash(key, 0));
+            self.exact.insert(hash(key, EXACT_HASH_SEED));
             return;
         }
         self.filter.resize(FILTER_BYTES, 0);
@@ -40,7 +50,9 @@ impl Followers {
         let is_set = |(index, mask): (usize, u8)| {
             self.filter.get(index).is_some_and(|byte| byte & mask != 0)
         };
-        key.is_some_and(|key| self.exact.contains(&hash(key, 0)) || bits(key).all(is_set))
+        key.is_some_and(|key| {
+            self.exact.contains(&hash(key, EXACT_HASH_SEED)) || bits(key).all(is_set)
+        })
     }
 
     pub fn count(&self) -> usize {
@@ -52,8 +64,9 @@ impl Followers {
     }
 }
 
-/// The index and mask of each of the key's bits in the filter.
+/// Returns the byte index and the mask of each of the key's bits in the Bloom filter.
 fn bits(key: &[u8]) -> impl Iterator<Item = (usize, u8)> {
+    // The upper half of a hash selects the byte, and its lowest three bits select the bit.
     let bit = |hash: u64| {
         (usize::try_from(hash >> 32).unwrap_or_default() % FILTER_BYTES, 1 << (hash & 7))
     };
@@ -72,9 +85,13 @@ mod tests {
     fn many_keys_all_follow_and_others_do_not() {
         let mut followers = Followers::default();
         let count = MAX_EXACT + 20_000;
-        (0..count).for_each(|n| followers.insert(Some(&n.to_be_bytes())));
-        let follows = |n: usize| followers.contains(Some(&n.to_be_bytes()));
-        assert!((0..count).all(follows) && !(count..count + 20_000).any(follows));
+        for n in 0..count {
+            followers.insert(Some(&n.to_be_bytes()));
+        }
+
+        let is_contained = |n: usize| followers.contains(Some(&n.to_be_bytes()));
+        assert!((0..count).all(is_contained));
+        assert!(!(count..count + 20_000).any(is_contained));
         assert_eq!(followers.count(), count);
     }
 }

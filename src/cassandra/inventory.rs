@@ -1,4 +1,7 @@
-//! The minutes in which the configured topics and partitions have rows. Pure.
+//! Records in which minutes the configured topics and partitions have rows, so that a scan can skip the empty minutes.
+//!
+//! An inventory is the result of a *listing*, a query for all of the outbox table's one-minute buckets. Minutes are
+//! counted from the Unix epoch. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,19 +12,22 @@ use tokio::time::Instant;
 pub struct Inventory {
     /// When the listing began.
     pub listed_at: Instant,
-    /// Rows from this minute on may have been inserted since, without being late.
+    /// The first minute that could still receive rows on time when the listing began. It and later ones are never skipped.
     pub complete_before: i64,
-    /// By topic.
+    /// The minutes in which the listing found rows, by topic.
     pub minutes: BTreeMap<String, BTreeSet<i64>>,
 }
 
 impl Inventory {
-    /// The minutes of a non-empty period that may have rows.
+    /// Returns the minutes of `period` that may have rows, in ascending order. The range must not be empty.
     pub fn candidates(&self, topic: &str, period: Range<i64>) -> impl Iterator<Item = i64> {
-        let unknown = self.complete_before.clamp(period.start, period.end);
-        let listed =
-            self.minutes.get(topic).into_iter().flat_map(move |it| it.range(period.start..unknown));
-        listed.copied().chain(unknown..period.end)
+        let first_unknown = self.complete_before.clamp(period.start, period.end);
+        let listed = self
+            .minutes
+            .get(topic)
+            .into_iter()
+            .flat_map(move |minutes| minutes.range(period.start..first_unknown));
+        listed.copied().chain(first_unknown..period.end)
     }
 }
 

@@ -1,7 +1,11 @@
-//! Finds out which buckets exist, without assuming that they follow the configuration.
+//! Finds out which buckets exist, without assuming that they follow the configuration. The preflight checks, the audit
+//! and scans use this.
 //!
-//! Cassandra aborts a read at 100,000 tombstones, and even `SELECT DISTINCT` crosses them. So a query that fails is split by
-//! token and then by offset, because a single bucket can have more than that.
+//! A *bucket* is one Cassandra partition of the outbox table, and its rows are ordered by *offset*, a time-based UUID.
+//! Its *token* is Cassandra's hash of its partition key. A range of either excludes its start and includes its end.
+//!
+//! Cassandra aborts a read at 100,000 tombstones, and even `SELECT DISTINCT` reads across them. So a query that fails is
+//! split by token, and then by offset, because a single bucket can have more tombstones than that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,45 +23,48 @@ use crate::config::Buckets;
 use crate::primitives::failure::Failure;
 
 pub const ALL_OFFSETS: (Offset, Offset) = (Offset::MIN, Offset::MAX);
-/// Murmur3 gives no key the lowest token.
+/// The whole token ring. Excluding its start loses nothing, because Murmur3 never assigns the lowest token.
 const ALL_TOKENS: (i64, i64) = (i64::MIN, i64::MAX);
+/// The number of parts into which a token range is split.
 const TOKEN_PARTS: u64 = 16;
-/// A range of fewer tokens has so few buckets that it is split by offset.
+/// A range of fewer tokens has so few buckets that it is split by offset instead.
 const NARROW: u64 = 1 << 53;
 
+/// A sample ends once it has this many buckets, or after `SAMPLE_TIME`.
 const SAMPLE_BUCKETS: usize = 500;
 const SAMPLE_TIME: Duration = Duration::from_secs(2);
 
-/// One row of a bucket.
+/// A bucket's *head*: its first row within the listed range of offsets.
 #[derive(Clone, Debug)]
 pub struct Head {
     pub topic: String,
     pub partition: i64,
     pub bucket: String,
-    /// `None` if it is not time-based.
+    /// The row's offset, or `None` if its UUID is not time-based.
     pub offset: Option<Offset>,
 }
 
-/// Returns every bucket with a row in a range of offsets. It may repeat buckets, and add others.
+/// Lists every bucket that has a row in a range of offsets. It may repeat a bucket, or include one without such a row.
 pub struct Listing<'a> {
     outbox: &'a Outbox,
     consistency: Consistency,
-    /// The last one is being read.
+    /// The stack of regions that remain to be listed. The last one is being read.
     regions: Vec<Region>,
+    /// The open query for that region, once it has started.
     pages: Option<Pager<'a>>,
     splitter: ReadSplitter,
-    /// A guardrail can forbid `ALLOW FILTERING`, which a range of offsets requires.
+    /// Whether queries may use `ALLOW FILTERING`, which a range of offsets requires. A server guardrail can forbid it.
     may_filter: bool,
 }
 
-/// Both ranges exclude their start. A range that starts at the minimum or ends at the maximum is unbounded there.
+/// The part of the table that one query lists. A range that starts at the minimum or ends at the maximum is unbounded there.
 #[derive(Clone, Copy)]
 struct Region {
     tokens: (i64, i64),
     offsets: (Offset, Offset),
 }
 
-/// Some buckets, in token order.
+/// Returns the heads of the first buckets that a listing of the whole table finds.
 pub async fn sample(outbox: &Outbox) -> Result<Vec<Head>, Failure> {
     let mut listing = Listing::new(outbox, ALL_OFFSETS, Consistency::LocalOne);
     let began = Instant::now();
@@ -71,15 +78,20 @@ pub async fn sample(outbox: &Outbox) -> Result<Vec<Head>, Failure> {
     Ok(heads)
 }
 
-/// The table's shared inventory, which is listed again if it precedes `since`.
+/// Returns the minutes in which each configured topic has rows. The result is cached in `outbox`. The table is listed again
+/// if the cached listing began before `since`, and `None` accepts a listing of any age.
 pub async fn inventory(
     outbox: Arc<Outbox>,
     since: Option<Instant>,
 ) -> Result<Arc<Inventory>, Failure> {
-    let (mut shared, config) = (outbox.inventory.lock().await, &outbox.config);
-    if let Some(known) = shared.clone().filter(|it| Some(it.listed_at) >= since) {
-        return Ok(known);
+    let mut cache = outbox.inventory.lock().await;
+    let config = &outbox.config;
+    if let Some(cached) = cache.clone()
+        && since.is_none_or(|since| cached.listed_at >= since)
+    {
+        return Ok(cached);
     }
+
     let listed_at = Instant::now();
     let complete_before = minute_of(ago(config.delay));
     let mut listing = Listing::new(&outbox, ALL_OFFSETS, outbox.consistency);
@@ -94,7 +106,10 @@ pub async fn inventory(
             }
         }
     }
-    Ok(Arc::clone(shared.insert(Arc::new(Inventory { listed_at, complete_before, minutes }))))
+
+    let inventory = Arc::new(Inventory { listed_at, complete_before, minutes });
+    *cache = Some(Arc::clone(&inventory));
+    Ok(inventory)
 }
 
 impl<'a> Listing<'a> {
@@ -110,12 +125,14 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Runs one query, which may find nothing. `None` at the end.
+    /// Returns the next page of heads, which may be empty, or `None` once the listing is complete.
     pub async fn next(&mut self) -> Result<Option<Vec<Head>>, Failure> {
-        let (outbox, Some(&region)) = (self.outbox, self.regions.last()) else { return Ok(None) };
+        let outbox = self.outbox;
+        let Some(&region) = self.regions.last() else { return Ok(None) };
         let pages = self.pages.get_or_insert_with(|| {
             outbox.client.pages(&outbox.name, region.query(outbox), self.consistency)
         });
+        // Unless it has another page, the current region is finished or is replaced by others.
         let replacements = match pages.next().await {
             Ok(Some(rows)) => {
                 self.splitter = ReadSplitter::default();
@@ -123,33 +140,45 @@ impl<'a> Listing<'a> {
             }
             Ok(None) => Vec::new(),
             Err(failure) if is_invalid(&failure) && region.offsets != ALL_OFFSETS => {
+                // The server forbids `ALLOW FILTERING`. Merge the regions that differ only in their offsets, and list
+                // this token range without a filter.
                 self.may_filter = false;
                 self.regions.dedup_by_key(|it| it.tokens);
                 vec![Region { offsets: ALL_OFFSETS, ..region }]
             }
             Err(failure) if self.splitter.may_split(&failure) => {
-                Some(self.split(region).await?).filter(|parts| parts.len() > 1).ok_or(failure)?
+                let smaller_regions = self.split(region).await?;
+                if smaller_regions.len() <= 1 {
+                    return Err(failure);
+                }
+                smaller_regions
             }
             Err(failure) => return Err(failure),
         };
+
         self.pages = None;
         self.regions.pop();
         self.regions.extend(replacements);
         Ok(Some(Vec::new()))
     }
 
+    /// Splits a region by token if it is wide enough, and otherwise by offset. Returns it whole if neither is possible.
     async fn split(&self, Region { tokens, offsets }: Region) -> Result<Vec<Region>, Failure> {
-        let width = tokens.1.abs_diff(tokens.0);
-        if width >= (if self.may_filter { NARROW } else { TOKEN_PARTS })
-            && self.has_integer_tokens().await?
-        {
+        let (start_token, end_token) = tokens;
+        let width = end_token.abs_diff(start_token);
+        // If offsets cannot be filtered, keep splitting by token for as long as each part gets one.
+        let min_width = if self.may_filter { NARROW } else { TOKEN_PARTS };
+        if width >= min_width && self.has_integer_tokens().await? {
             let points = (1..TOKEN_PARTS)
-                .map(|part| tokens.0.saturating_add_unsigned(width / TOKEN_PARTS * part));
+                .map(|part| start_token.saturating_add_unsigned(width / TOKEN_PARTS * part));
             return Ok(parts(tokens, points.collect())
                 .map(|tokens| Region { tokens, offsets })
                 .collect());
         }
-        let points = if self.may_filter { split_points(offsets, None) } else { Vec::new() };
+
+        let likely_minute = None;
+        let points =
+            if self.may_filter { split_points(offsets, likely_minute) } else { Vec::new() };
         Ok(parts(offsets, points).map(|offsets| Region { tokens, offsets }).collect())
     }
 
@@ -165,6 +194,7 @@ impl<'a> Listing<'a> {
 }
 
 impl Region {
+    /// Builds the query for the topic, partition, bucket name and offset of each bucket's first row in this region.
     fn query(self, outbox: &Outbox) -> Query {
         let names = &outbox.config.columns;
         let Self { tokens, offsets: (after, until) } = self;
@@ -172,6 +202,8 @@ impl Region {
             [&names.topic, &names.partition, &names.bucket].map(|it| identifier(it)).join(", ");
         let offset = identifier(&names.offset);
         let token = &outbox.token;
+
+        // Each bound that restricts the region is a condition with its value.
         let bounds = [
             (tokens != ALL_TOKENS).then(|| (format!("{token} > ?"), Param::from(tokens.0))),
             (tokens != ALL_TOKENS).then(|| (format!("{token} <= ?"), tokens.1.into())),
@@ -181,6 +213,7 @@ impl Region {
                 .then(|| (format!("{offset} <= ?"), outbox.order.convert(until).into())),
         ];
         let (conditions, values): (Vec<_>, Vec<_>) = bounds.into_iter().flatten().unzip();
+
         let text = format!(
             "SELECT {key}, {offset} FROM {}{}{} PER PARTITION LIMIT 1{}",
             outbox.name.cql(),
@@ -192,13 +225,17 @@ impl Region {
     }
 }
 
+/// Divides a range into consecutive ranges at the ascending `points`.
 fn parts<T: Copy>((start, end): (T, T), points: Vec<T>) -> impl Iterator<Item = (T, T)> {
-    [start].into_iter().chain(points.clone()).zip(points.into_iter().chain([end]))
+    let starts = [start].into_iter().chain(points.clone());
+    let ends = points.into_iter().chain([end]);
+    starts.zip(ends)
 }
 
+/// Decodes a row of [`Region::query`], whose columns are 0 the topic, 1 the partition, 2 the bucket and 3 the offset.
 fn head(outbox: &Outbox, row: &Cells) -> Option<Head> {
     let bucket = String::from_utf8_lossy(&outbox::text(row, 2, outbox.bucket_kind)?).into_owned();
-    // A bucket with only static columns has no offset.
+    // Skip a bucket that has only static columns, and therefore no offset.
     row.bytes(3)?;
     Some(Head {
         topic: row.text(0)?.to_owned(),

@@ -1,4 +1,8 @@
-//! Reads ranges of several buckets in offset order, with statements that adapt to row sizes and tombstones.
+//! Reads several buckets at once and merges their rows in offset order, for scans and the audit.
+//!
+//! A *bucket* is one Cassandra partition of the outbox table, and its rows are ordered by *offset*, a time-based UUID.
+//! The `LIMIT` of the statements adapts to the size of the rows. If a read fails, for example because of too many
+//! tombstones, its range is split into smaller parts and never skipped.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,10 +13,11 @@ use super::outbox::{Bucket, Outbox, Projection, Row, RowId};
 use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
 
-/// The first read of a bucket, before the size of its rows is known.
+/// The row limit of the first statements, before the size of the rows is known.
 const FIRST_ROWS: usize = 8;
 const PAGE_BYTES: usize = 4 << 20;
-/// Cassandra limits a result only by rows, so the limit grows by just this fraction of the rows that were small enough.
+/// The row limit grows by one for every this many rows in results that reached it. It grows slowly, because Cassandra
+/// cannot limit a result by bytes, and the next rows may be much larger.
 const GROWTH_DIVISOR: usize = 32;
 
 /// The rows of a bucket after one offset and up to another.
@@ -29,23 +34,27 @@ pub struct MergeReader {
     pub topic: Arc<str>,
     pub projection: Projection,
     pub consistency: Consistency,
-    /// The limits of one step; a bucket contributes at least one row.
+    /// How many rows one call of `next` reads across all buckets. It may always read one row per bucket.
     pub max_rows: usize,
+    /// How many bytes one call of `next` aims to stay below, judging by the sizes of the previous rows.
     pub max_bytes: usize,
-    /// Rows per statement.
+    /// The `LIMIT` for the next statements.
     limit: usize,
     splitter: ReadSplitter,
-    /// Where the rows probably are.
+    /// The minute since the Unix epoch in which most offsets are expected, if known. It guides the splitting of a range.
     minute: Option<i64>,
     lanes: Vec<Lane>,
 }
 
+/// The progress of reading one bucket.
 #[derive(Debug)]
 struct Lane {
     bucket: Arc<Bucket>,
+    /// The rows that were read but not returned yet.
     rows: VecDeque<Row>,
+    /// The offset up to which the bucket has been read.
     read_to: Offset,
-    /// The ends of the unread parts, descending.
+    /// The end offsets of the unread parts of the range, in descending order. There are several only after a split.
     ends: Vec<Offset>,
 }
 
@@ -66,106 +75,131 @@ impl MergeReader {
         }
     }
 
-    pub fn open(&mut self, ranges: impl IntoIterator<Item = BucketRange>, minute: Option<i64>) {
-        let lane = |BucketRange { bucket, after, until }| Lane {
+    /// Starts to read `ranges`, and discards what is left of the previous ones.
+    pub fn open(
+        &mut self,
+        ranges: impl IntoIterator<Item = BucketRange>,
+        likely_minute: Option<i64>,
+    ) {
+        let buffer = |BucketRange { bucket, after, until }| Lane {
             bucket,
             rows: VecDeque::new(),
             read_to: after,
             ends: vec![until],
         };
-        self.lanes = ranges.into_iter().filter(|it| it.after < it.until).map(lane).collect();
-        self.minute = minute;
+        self.lanes = ranges.into_iter().filter(|it| it.after < it.until).map(buffer).collect();
+        self.minute = likely_minute;
     }
 
-    /// The next rows, possibly none, and the offset up to which all are returned; `None` at the end. After a failure, the
-    /// call can be repeated.
+    /// Returns the next rows, possibly none, and the offset up to which all rows have now been returned. That offset is
+    /// `None` once all ranges are exhausted. After a failure, the call can be repeated.
     pub async fn next(&mut self) -> Result<(Vec<Row>, Option<Offset>), Failure> {
         self.refill().await?;
+
+        // A row can be returned only once every unfinished bucket has been read up to its offset.
         let complete_to = self.lanes.iter().filter_map(Lane::range).map(|(after, _)| after).min();
         let mut rows = Vec::new();
-        for lane in &mut self.lanes {
+        for buffer in &mut self.lanes {
             let ready =
-                lane.rows.partition_point(|row| complete_to.is_none_or(|to| row.id.offset <= to));
-            rows.extend(lane.rows.drain(..ready));
+                buffer.rows.partition_point(|row| complete_to.is_none_or(|to| row.id.offset <= to));
+            rows.extend(buffer.rows.drain(..ready));
         }
         rows.sort_by_key(|row| row.id);
         Ok((rows, complete_to))
     }
 
+    /// Reads more rows for each unfinished bucket whose buffer is at most half full, and adapts the row limit.
     async fn refill(&mut self) -> Result<(), Failure> {
         let outbox = &self.outbox;
-        let count = self.lanes.len().max(1);
-        let limit = self.limit.min(self.max_rows / count).max(1);
-        let mut lanes = Vec::new();
+        let bucket_count = self.lanes.len().max(1);
+        let limit = self.limit.min(self.max_rows / bucket_count).max(1);
+
+        let mut queried = Vec::new();
         let mut queries = Vec::new();
-        for lane in &mut self.lanes {
-            if let Some(range) = lane.range().filter(|_| lane.rows.len() <= limit / 2) {
+        for buffer in &mut self.lanes {
+            if let Some(range) = buffer.range()
+                && buffer.rows.len() <= limit / 2
+            {
                 queries.push(outbox.select(
                     self.projection,
                     &self.topic,
-                    &lane.bucket,
+                    &buffer.bucket,
                     range,
                     limit,
                 ));
-                lanes.push(lane);
+                queried.push(buffer);
             }
         }
         let results = outbox.client.run_each(&outbox.name, &queries, self.consistency).await;
+
         let mut failure = None;
         let mut failed = Vec::new();
-        let mut row_size = 1;
-        let mut full = 0;
-        for (lane, result) in lanes.into_iter().zip(results) {
+        let mut largest_average_row_bytes = 1;
+        let mut full_results = 0;
+        for (buffer, result) in queried.into_iter().zip(results) {
             match result.map(|it| it.rows) {
                 Ok(rows) => {
-                    row_size = row_size
-                        .max(rows.iter().map(Cells::size).sum::<usize>() / rows.len().max(1));
-                    full += usize::from(rows.len() >= limit);
-                    lane.append(outbox, rows, limit)?;
+                    let average_row_bytes =
+                        rows.iter().map(Cells::size).sum::<usize>() / rows.len().max(1);
+                    largest_average_row_bytes = largest_average_row_bytes.max(average_row_bytes);
+                    if rows.len() >= limit {
+                        full_results += 1;
+                    }
+                    buffer.append(outbox, rows, limit)?;
                 }
                 Err(error) => {
                     failure = Some(error);
-                    failed.push(lane);
+                    failed.push(buffer);
                 }
             }
         }
+
+        // After a failure, ask for fewer rows. The failure is returned unless every failed range can be split.
         if let Some(failure) = failure {
             self.limit = limit / 4;
             let is_split = self.splitter.may_split(&failure)
-                && failed.into_iter().all(|lane| lane.split(self.minute));
-            return is_split.then_some(()).ok_or(failure);
+                && failed.into_iter().all(|buffer| buffer.split(self.minute));
+            return if is_split { Ok(()) } else { Err(failure) };
         }
+
+        // Raise the limit only if a result has reached it. Offsets have a fixed size, so their limit can grow quickly,
+        // whereas that for whole rows about doubles at most.
         let grown = match self.projection {
-            _ if full == 0 => limit,
+            _ if full_results == 0 => limit,
             Projection::Offsets => 4 * limit,
-            Projection::Rows => limit + (full * limit / GROWTH_DIVISOR).min(limit) + 1,
+            Projection::Rows => limit + (full_results * limit / GROWTH_DIVISOR).min(limit) + 1,
         };
-        self.limit = grown.min(self.max_bytes / count / row_size);
+        self.limit = grown.min(self.max_bytes / bucket_count / largest_average_row_bytes);
         self.splitter = ReadSplitter::default();
         Ok(())
     }
 }
 
 impl Lane {
-    /// The next part; `None` once the bucket is read.
+    /// Returns the exclusive start and the inclusive end of the next part to read, or `None` once the bucket is read.
     fn range(&self) -> Option<(Offset, Offset)> {
         Some((self.read_to, *self.ends.last()?))
     }
 
+    /// Buffers the result of reading the next part. Fewer than `limit` rows mean that the part is complete.
     fn append(&mut self, outbox: &Outbox, rows: Vec<Cells>, limit: usize) -> Result<(), Failure> {
         let is_complete = rows.len() < limit;
         for cells in rows {
+            // The offset is the first column of every projection.
             self.read_to = outbox.offset(&cells, 0).ok_or_else(|| invalid_offset(outbox))?;
             let id = RowId::new(self.read_to, self.bucket.partition);
             self.rows.push_back(Row { id, bucket: Arc::clone(&self.bucket), cells });
         }
-        self.read_to = self.ends.pop_if(|_| is_complete).unwrap_or(self.read_to);
+        if is_complete && let Some(part_end) = self.ends.pop() {
+            self.read_to = part_end;
+        }
         Ok(())
     }
 
-    /// Returns whether the next part has become smaller.
-    fn split(&mut self, minute: Option<i64>) -> bool {
-        let points = self.range().map(|range| split_points(range, minute)).unwrap_or_default();
+    /// Splits the next part into smaller ones. Returns `false` if it is too small to split.
+    fn split(&mut self, likely_minute: Option<i64>) -> bool {
+        let points =
+            self.range().map(|range| split_points(range, likely_minute)).unwrap_or_default();
         self.ends.extend(points.iter().rev());
         !points.is_empty()
     }

@@ -1,4 +1,7 @@
-//! Reads how far a Cassandra group's stored cursor is behind, not counting the configured delay.
+//! Measures the lag of a Cassandra relay, for the service's status and metrics.
+//!
+//! The relay stores a *cursor* per topic, which is the time up to which it has processed the rows. The lag is the age of the
+//! oldest cursor, minus the configured `delay` by which the relay deliberately stays behind.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::lag::LagReport;
 
-/// Publishes a report every `interval`, and never returns.
+/// Calls `publish` with a report every `interval`, and never returns. After a failure, it repeats the last values with the error.
 pub async fn run(config: CassandraConfig, interval: Duration, publish: impl Fn(LagReport) + Sync) {
     let mut latest = LagReport::default();
     loop {
@@ -22,6 +25,7 @@ pub async fn run(config: CassandraConfig, interval: Duration, publish: impl Fn(L
     }
 }
 
+/// Connects, and then reports the lag until a query fails. It keeps the last successful report in `latest`.
 async fn watch(
     cassandra: &CassandraConfig,
     interval: Duration,
@@ -30,16 +34,16 @@ async fn watch(
 ) -> Result<Infallible, Failure> {
     let connected = Connected::open(cassandra).await?;
     loop {
-        let topics = connected.lease(&connected.relay()).await?.progress.topics;
-        let cursor = |name: &String| {
-            topics.get(name).map(|it| it.cursor).or(connected
-                .group
-                .topics
-                .get(name)
-                .map(|it| it.cursor))
+        // The progress is stored in the lease row. A topic without progress is still at its registered start.
+        let lease_row = connected.lease(&connected.relay()).await?;
+        let cursor = |topic: &String| match lease_row.progress.topics.get(topic) {
+            Some(progress) => Some(progress.cursor),
+            None => connected.group.topics.get(topic).map(|start| start.cursor),
         };
         let oldest = cassandra.topics.iter().filter_map(cursor).min();
         let lag_seconds = oldest.map(|cursor| ago(cassandra.delay).seconds_since(cursor.time()));
+
+        // Include the last audit's result: the rows that the relay does not read because they are misplaced.
         let unread = connected.unread().await?.map(|it| it.status());
         *latest =
             LagReport { unread, looked_at: Some(Timestamp::now()), failure: None, lag_seconds };

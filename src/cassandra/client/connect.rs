@@ -1,4 +1,6 @@
-//! Opens the driver's session.
+//! Connects the `scylla` driver to the cluster for the Cassandra client, with the configured login, TLS and data center.
+//!
+//! The driver's own retries are disabled, so that the caller decides what to do after a failure.
 
 use std::time::Duration;
 
@@ -19,13 +21,14 @@ use crate::net::password;
 use crate::net::system_roots::add_system_roots;
 use crate::primitives::failure::Failure;
 
-/// Longer than the server's own timeouts, whose errors say more.
+/// The client's timeout for one request. It exceeds the server's own timeouts, whose errors are more informative.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// `X509_V_ERR_IP_ADDRESS_MISMATCH`.
+/// OpenSSL's error code `X509_V_ERR_IP_ADDRESS_MISMATCH`.
 const ADDRESS_MISMATCH: i32 = 64;
 
+/// Connects to the cluster. Fails if the configured data center does not exist.
 pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure> {
     let mut policy = DefaultPolicy::builder();
     if let Some(datacenter) = &config.datacenter {
@@ -34,9 +37,11 @@ pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure
     let profile = ExecutionProfile::builder()
         .load_balancing_policy(policy.build())
         .retry_policy(std::sync::Arc::new(FallthroughRetryPolicy::new()))
-        // With the default, `LOCAL_SERIAL`, each data center could grant the same lease.
+        // With the default, `LOCAL_SERIAL`, conditional writes could succeed in each data center separately, and two
+        // instances could both take the lease that makes one of them the active relay.
         .serial_consistency(Some(SerialConsistency::Serial))
         .request_timeout(Some(REQUEST_TIMEOUT));
+
     let tls = config.tls.as_ref().map(|files| tls(files, config.verify_address)).transpose()?;
     let mut builder = SessionBuilder::new()
         .known_nodes(&config.contact_points)
@@ -49,10 +54,12 @@ pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure
         builder =
             builder.user(user, password::wait_for(source, "source.cassandra").await?.expose());
     }
+
     let session = timeout(CONNECT_TIMEOUT, builder.build()).await.map_err(|_| {
         Failure::transient("connecting to Cassandra: timed out").fix("check `nodetool status`")
     })?;
     let session = session.map_err(|error| error::of_session(&error, &config.contact_points))?;
+
     let mut known = datacenters(&session);
     known.dedup();
     match &config.datacenter {
@@ -64,6 +71,7 @@ pub(super) async fn session(config: &CassandraConfig) -> Result<Session, Failure
     }
 }
 
+/// Returns the data center of each node, sorted. A name occurs once per node.
 pub(super) fn datacenters(session: &Session) -> Vec<String> {
     let cluster = session.get_cluster_state();
     let mut names: Vec<_> =
@@ -72,7 +80,8 @@ pub(super) fn datacenters(session: &Session) -> Vec<String> {
     names
 }
 
-/// The driver knows nodes only by address, and checks that against their certificates.
+/// Builds the driver's TLS settings. The driver knows nodes only by IP address, and checks that address against their
+/// certificates. If `verify_address` is false, a mismatch is accepted, but the certificate chain is still verified.
 fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failure> {
     let mut builder = load(files).map_err(|error| {
         Failure::fixable("cannot load the files of `source.cassandra.tls`")
@@ -83,7 +92,7 @@ fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failu
         add_system_roots(builder.cert_store_mut(), "source.cassandra.tls.ca_file")?;
     }
     builder.set_verify_callback(SslVerifyMode::PEER, move |is_valid, context| {
-        is_valid || !verify_address && context.error().as_raw() == ADDRESS_MISMATCH
+        is_valid || (!verify_address && context.error().as_raw() == ADDRESS_MISMATCH)
     });
     Ok(OpenSsl010Config::new(builder))
 }
@@ -91,6 +100,7 @@ fn tls(files: &TlsFiles, verify_address: bool) -> Result<OpenSsl010Config, Failu
 fn load(files: &TlsFiles) -> Result<SslConnectorBuilder, ErrorStack> {
     let mut builder = SslConnector::builder(SslMethod::tls_client())?;
     if let Some(ca_file) = &files.ca_file {
+        // Start with an empty store, so that only the configured CA is trusted.
         builder.set_cert_store(X509StoreBuilder::new()?.build());
         builder.set_ca_file(ca_file)?;
     }

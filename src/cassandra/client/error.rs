@@ -1,4 +1,6 @@
-//! Classifies the driver's errors, each with a fix.
+//! Converts the errors of the Cassandra driver to [`Failure`]s for the client, each with a class and a fix.
+//!
+//! A failure that callers must recognize also gets one of the codes below, which `Failure::peer_code` returns.
 
 use scylla::errors::{
     ConnectionError, ConnectionPoolError, ConnectionSetupRequestErrorKind, DbError, ExecutionError,
@@ -14,27 +16,42 @@ const REACH: &str = "check that the nodes are up (`nodetool status`), and `conta
 
 const INSPECT: &str = "check the nodes' logs and `nodetool status`";
 
+/// The server has rejected the statement as invalid.
 const INVALID: &str = "invalid";
 /// A replica has aborted the read, usually at too many tombstones or bytes.
 const READ_FAILURE: &str = "read_failure";
 const READ_TIMEOUT: &str = "read_timeout";
 
-/// Decides whether to retry a failed read in smaller parts. Reset it after a success.
+/// This many read timeouts without a success indicate an outage, rather than a read that is too large.
+const TIMEOUTS_FOR_OUTAGE: u32 = 3;
+
+/// Decides whether to retry a failed read in smaller parts. The caller replaces it with the default after a success.
 #[derive(Debug, Default)]
 pub struct ReadSplitter {
+    /// The number of read timeouts since the last success or suspected outage.
     timeouts: u32,
 }
 
 impl ReadSplitter {
-    /// Repeated timeouts indicate an outage instead.
+    /// Returns whether smaller reads may succeed after this failure. That holds for an aborted read and for a timeout,
+    /// except that every third timeout is treated as an outage.
     pub fn may_split(&mut self, failure: &Failure) -> bool {
-        let is_timeout = failure.peer_code() == Some(READ_TIMEOUT);
-        self.timeouts = (self.timeouts + u32::from(is_timeout)) % 3;
-        failure.peer_code() == Some(READ_FAILURE) || is_timeout && self.timeouts > 0
+        match failure.peer_code() {
+            Some(READ_FAILURE) => true,
+            Some(READ_TIMEOUT) => {
+                self.timeouts += 1;
+                let is_outage = self.timeouts == TIMEOUTS_FOR_OUTAGE;
+                if is_outage {
+                    self.timeouts = 0;
+                }
+                !is_outage
+            }
+            _ => false,
+        }
     }
 }
 
-/// The server has refused the statement itself.
+/// Returns whether the server has rejected the statement as invalid, so that repeating it cannot help.
 pub fn is_invalid(failure: &Failure) -> bool {
     failure.peer_code() == Some(INVALID)
 }
@@ -47,6 +64,8 @@ pub(super) fn of_session(error: &NewSessionError, contact_points: &[String]) -> 
     failure.while_doing(&format!("connecting to Cassandra at `{}`", contact_points.join(", ")))
 }
 
+/// Classifies the error of a statement on `table`. `consistency` is the level that the caller chose, if it chose one, and
+/// `user` is the login name for a suggested `GRANT`.
 pub(super) fn of_statement(
     error: &ExecutionError,
     statement: &str,
@@ -57,19 +76,20 @@ pub(super) fn of_statement(
     let grant = |permission: &str, on: &str| {
         format!("GRANT {permission} ON {on} TO {}", identifier(user.unwrap_or_default()))
     };
-    let select = grant("SELECT", &format!("TABLE {}", table.cql()));
-    let (doing, grants) = match statement.split(' ').next() {
-        Some("SELECT") => ("reading", format!("`{select}`")),
+    let grant_select = grant("SELECT", &format!("TABLE {}", table.cql()));
+    let (activity, permission_fix) = match statement.split(' ').next() {
+        Some("SELECT") => ("reading", format!("`{grant_select}`")),
         Some("CREATE") => (
             "creating",
             format!("have an administrator run the output of `{INIT} --print --create-table`"),
         ),
-        // A condition also reads.
+        // A conditional write also needs the `SELECT` permission.
         _ => (
             "writing to",
-            format!("`{select}; {}`", grant("MODIFY", &format!("TABLE {}", table.cql()))),
+            format!("`{grant_select}; {}`", grant("MODIFY", &format!("TABLE {}", table.cql()))),
         ),
     };
+
     let failure = match error {
         ExecutionError::LastAttemptError(RequestAttemptError::DbError(
             DbError::Invalid,
@@ -81,7 +101,7 @@ pub(super) fn of_statement(
         ExecutionError::LastAttemptError(RequestAttemptError::DbError(error, message))
         | ExecutionError::PrepareError(PrepareError::AllAttemptsFailed {
             first_attempt: RequestAttemptError::DbError(error, message),
-        }) => of_server(error, message, grants),
+        }) => of_server(error, message, permission_fix),
         ExecutionError::ConnectionPoolError(error)
         | ExecutionError::PrepareError(PrepareError::ConnectionPoolError(error)) => of_pool(error),
         ExecutionError::BadQuery(error) => {
@@ -89,13 +109,13 @@ pub(super) fn of_statement(
         }
         error => Failure::transient(error.to_string()).fix(REACH),
     };
-    failure.while_doing(&format!("{doing} `{table}`"))
+    failure.while_doing(&format!("{activity} `{table}`"))
 }
 
-fn of_server(error: &DbError, message: &str, grants: String) -> Failure {
+fn of_server(error: &DbError, message: &str, permission_fix: String) -> Failure {
     match error {
         DbError::Unauthorized => auth_outage(message)
-            .unwrap_or_else(|| Failure::fixable(message).code("unauthorized").fix(grants)),
+            .unwrap_or_else(|| Failure::fixable(message).code("unauthorized").fix(permission_fix)),
         DbError::ReadFailure { .. } => Failure::transient(message).code(READ_FAILURE).fix(INSPECT),
         DbError::ReadTimeout { .. } => Failure::transient(message).code(READ_TIMEOUT).fix(INSPECT),
         DbError::Invalid | DbError::SyntaxError | DbError::ConfigError => {
@@ -131,7 +151,8 @@ fn of_pool(error: &ConnectionPoolError) -> Failure {
     }
 }
 
-/// Only the text tells an unreadable `system_auth` from a wrong password or a missing grant.
+/// Returns a transient failure if `message` says that the server cannot read its `system_auth` keyspace. Only the text
+/// distinguishes that outage from a wrong password or a missing grant.
 fn auth_outage(message: &str) -> Option<Failure> {
     let fix = "restore the missing replicas of `system_auth` (`nodetool status system_auth`)";
     message.starts_with("Unable to perform auth").then(|| Failure::transient(message).fix(fix))

@@ -1,4 +1,5 @@
-//! Replaces the driver's session when a TLS file changes. The driver would reconnect with the old certificate forever.
+//! Holds the Cassandra client's driver session, and replaces it when a TLS file changes. The driver would otherwise
+//! reconnect with the old certificate forever. If connecting with the new files fails, the old session stays in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,20 +15,22 @@ use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_CACHED_STATEMENTS: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct RenewingSession {
     current: watch::Receiver<Arc<CachingSession>>,
+    /// The task that watches the TLS files, if there are any. Dropping the set stops it.
     _task: JoinSet<()>,
 }
 
 impl RenewingSession {
     pub(super) async fn open(config: &CassandraConfig) -> Result<Self, Failure> {
-        let loaded = tls_files(config);
+        let loaded_contents = tls_files(config);
         let mut task = JoinSet::new();
         let (sender, current) = watch::channel(open(config).await?);
-        if !loaded.is_empty() {
-            task.spawn(renew(config.clone(), loaded, sender));
+        if !loaded_contents.is_empty() {
+            task.spawn(renew(config.clone(), loaded_contents, sender));
         }
         Ok(Self { current, _task: task })
     }
@@ -37,22 +40,23 @@ impl RenewingSession {
     }
 }
 
+/// Opens a new session and sends it to `current` whenever the TLS files differ from `loaded_contents`.
 async fn renew(
     config: CassandraConfig,
-    mut loaded: Vec<Vec<u8>>,
+    mut loaded_contents: Vec<Vec<u8>>,
     current: watch::Sender<Arc<CachingSession>>,
 ) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        let files = tls_files(&config);
-        if files == loaded {
+        let contents = tls_files(&config);
+        if contents == loaded_contents {
             continue;
         }
         match open(&config).await {
             Ok(session) => {
                 debug!("reconnected with the changed TLS files");
                 current.send_replace(session);
-                loaded = files;
+                loaded_contents = contents;
             }
             Err(failure) => {
                 warn!(%failure, fix = failure.known_fix(), "cannot use the changed TLS files");
@@ -62,10 +66,11 @@ async fn renew(
 }
 
 async fn open(config: &CassandraConfig) -> Result<Arc<CachingSession>, Failure> {
-    Ok(Arc::new(CachingSession::from(Box::pin(connect::session(config)).await?, 64)))
+    let session = Box::pin(connect::session(config)).await?;
+    Ok(Arc::new(CachingSession::from(session, MAX_CACHED_STATEMENTS)))
 }
 
-/// Their contents. Connecting reports a file that cannot be read.
+/// Returns the contents of the configured TLS files. An unreadable file counts as empty, because connecting reports it.
 fn tls_files(config: &CassandraConfig) -> Vec<Vec<u8>> {
     let Some(tls) = &config.tls else { return Vec::new() };
     let identity = tls.identity.iter().flat_map(|(certificate, key)| [certificate, key]);

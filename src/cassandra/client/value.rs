@@ -1,4 +1,6 @@
-//! Values in their wire format. Users choose the types of their columns, so the driver's typed interface does not fit.
+//! Encodes statement parameters and decodes result rows in CQL's wire format, for the Cassandra client.
+//!
+//! Users choose the types of their columns, so the driver's statically typed interface cannot be used.
 
 use bytes::Bytes;
 use scylla::deserialize::row::ColumnIterator;
@@ -12,7 +14,8 @@ use smallvec::SmallVec;
 use crate::cassandra::offset::Offset;
 use crate::primitives::failure::Failure;
 
-/// A bound value. Numbers and text take the form of their column's type.
+/// A value that is bound to a statement. A number or text is converted to its column's integer or text type, and bytes are
+/// sent unchanged.
 #[derive(Clone, Debug)]
 pub enum Param {
     Null,
@@ -21,10 +24,12 @@ pub enum Param {
     Bytes(Bytes),
 }
 
-/// One row's values. They keep their whole response in memory.
+/// One row's values by column index, with `None` for null. They share the buffer of the whole response, and keep it in
+/// memory. The inline capacity is the five columns that are read from an outbox row.
 #[derive(Clone, Debug, Default)]
 pub struct Cells(SmallVec<[Option<Bytes>; 5]>);
 
+/// The result of a statement.
 #[derive(Debug, Default)]
 pub struct Rows {
     names: Vec<String>,
@@ -32,6 +37,7 @@ pub struct Rows {
 }
 
 impl Param {
+    /// Returns the approximate size in bytes.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Null | Self::Int(_) => 8,
@@ -57,6 +63,8 @@ impl SerializeValue for Param {
             }
             (Self::Int(number), Some(width)) => (*number, width),
         };
+
+        // Keep the low `width` bytes. The number fits the column if they decode to the same value.
         let bytes = number.to_be_bytes();
         match bytes.get(8 - width..).filter(|bytes| integer(bytes) == Some(number)) {
             Some(bytes) => write(writer, bytes),
@@ -74,6 +82,7 @@ fn write<'b>(
     writer.set_value(bytes).map_err(SerializationError::new)
 }
 
+/// Returns the size in bytes of a type that is encoded as an integer, or `None` for any other type.
 fn integer_width(typ: &ColumnType) -> Option<usize> {
     match typ {
         ColumnType::Native(NativeType::TinyInt) => Some(1),
@@ -84,11 +93,18 @@ fn integer_width(typ: &ColumnType) -> Option<usize> {
     }
 }
 
+/// Decodes a signed big-endian integer of one to eight bytes.
 fn integer(bytes: &[u8]) -> Option<i64> {
-    let (first, rest) = bytes.split_first().filter(|_| bytes.len() <= 8)?;
-    Some(
-        rest.iter().fold(first.cast_signed().into(), |number, byte| number << 8 | i64::from(*byte)),
-    )
+    if bytes.len() > 8 {
+        return None;
+    }
+    let (first, rest) = bytes.split_first()?;
+    // The first byte carries the sign.
+    let mut number = i64::from(first.cast_signed());
+    for byte in rest {
+        number = (number << 8) | i64::from(*byte);
+    }
+    Some(number)
 }
 
 impl From<&str> for Param {
@@ -130,15 +146,17 @@ impl Cells {
         std::str::from_utf8(self.bytes(index)?).ok()
     }
 
-    /// An integer of any width, or a timestamp in milliseconds.
+    /// Decodes an integer of any width, or a timestamp in milliseconds.
     pub fn int(&self, index: usize) -> Option<i64> {
         integer(self.bytes(index)?)
     }
 
+    /// Decodes a time-based UUID, which is how an outbox row's offset is stored.
     pub fn offset(&self, index: usize) -> Option<Offset> {
         Offset::from_bytes(self.bytes(index)?)
     }
 
+    /// Returns the total size of the values in bytes.
     pub fn size(&self) -> usize {
         self.0.iter().flatten().map(Bytes::len).sum()
     }
@@ -153,19 +171,21 @@ impl Rows {
         let names = result.column_specs().iter().map(|spec| spec.name().to_owned()).collect();
         let mut rows = Vec::new();
         for row in result.rows::<ColumnIterator<'_, '_>>().map_err(invalid)? {
-            let cells = row.map_err(invalid)?.map(|cell| Ok(cell?.slice.map(|it| it.to_bytes())));
+            let cells =
+                row.map_err(invalid)?.map(|cell| Ok(cell?.slice.map(|slice| slice.to_bytes())));
             let cells: Result<_, scylla::errors::DeserializationError> = cells.collect();
             rows.push(Cells(cells.map_err(invalid)?));
         }
         Ok(Self { names, rows })
     }
 
-    /// Whether a conditional statement took effect.
+    /// Returns whether a conditional statement took effect, which its result's first column, `[applied]`, says.
     pub fn is_applied(&self) -> bool {
         self.rows.first().and_then(|row| row.int(0)) == Some(1)
     }
 
-    /// The first row and the index of one of its columns: what a condition that failed has found.
+    /// Returns the first row and the index of `column` in it, if the result has both. After a conditional statement that
+    /// was not applied, that row holds the current values.
     pub fn found(&self, column: &str) -> Option<(&Cells, usize)> {
         self.rows.first().zip(self.names.iter().position(|name| name == column))
     }
