@@ -1,4 +1,7 @@
-//! The outbox table: its statements, and its rows as events.
+//! Describes the Cassandra outbox table for the rest of the backend: it builds the queries, and converts rows to events.
+//!
+//! The table's partition key is a topic, a partition number and a bucket name, which is usually a minute. The rows with
+//! one such key form a *bucket*, and are ordered by their *offset*, a time-based UUID.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,40 +19,46 @@ use crate::config::{CassandraConfig, ReadConsistency};
 use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, pairs, types};
 use crate::primitives::failure::Failure;
 
-/// The cells of a full read, after the offset.
+// These are the indexes of the cells that `Projection::Rows` selects. The offset is at index 0.
 const KEY: usize = 1;
 const VALUE: usize = 2;
 const VERSION: usize = 3;
 const HEADERS: usize = 4;
 
+/// The outbox table, with the client that reads it.
 #[derive(Debug)]
 pub struct Outbox {
     pub client: Client,
     pub config: CassandraConfig,
     pub name: TableName,
+    /// The configured consistency level for reads.
     pub consistency: Consistency,
-    /// The CQL condition for one bucket: topic, partition and bucket.
+    /// The CQL condition that selects one bucket. Its parameters are the topic, the partition and the bucket name.
     pub in_bucket: String,
     /// The CQL expression for a bucket's token.
     pub token: String,
+    /// The type of the bucket column.
     pub bucket_kind: Kind,
+    /// How the offset column sorts. Its `convert` translates between the column's UUIDs and offsets that sort alike.
     pub order: OffsetOrder,
-    /// The latest listing, which all scans share.
+    /// The cached list of the minutes that have rows, which all scans share. It is `None` until a scan needs it.
     pub inventory: Mutex<Option<Arc<Inventory>>>,
     select_offsets: Arc<str>,
     select_rows: Arc<str>,
     key: Kind,
+    /// The type of the payload version column, if one is configured.
     version: Option<Kind>,
+    /// The type of the headers column, if one is configured.
     headers: Option<Kind>,
     shape: Arc<Shape>,
 }
 
-/// One partition of the table, within a topic.
+/// Identifies a bucket within its topic.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub partition: i64,
     pub name: String,
-    /// The configuration does not lead to it.
+    /// Whether the bucket is read for its *stray* rows, which are not where the configuration makes the relay look.
     pub is_stray: bool,
 }
 
@@ -67,6 +76,7 @@ pub struct RowId {
     pub partition: u32,
 }
 
+/// Which columns a query selects: only the offset, or everything that an event needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Projection {
     Offsets,
@@ -74,7 +84,7 @@ pub enum Projection {
 }
 
 impl RowId {
-    /// Keeps the low 32 bits of a stray partition.
+    /// Creates the ID from the low 32 bits of `partition`. Only a stray row's partition can be negative or larger.
     pub fn new(offset: Offset, partition: i64) -> Self {
         Self {
             offset,
@@ -84,11 +94,12 @@ impl RowId {
 }
 
 impl Outbox {
-    /// Fails if the table does not fit the configuration.
+    /// Reads the table's schema and builds its queries. Fails if the table does not match the configuration.
     pub async fn describe(client: Client, config: &CassandraConfig) -> Result<Arc<Self>, Failure> {
         let spec = schema::outbox(config);
         let names = &config.columns;
         let table = spec.require(&client).await?;
+
         let [topic, partition, bucket, offset, key, value] = [
             &names.topic,
             &names.partition,
@@ -98,7 +109,7 @@ impl Outbox {
             &names.value,
         ]
         .map(|name| identifier(name));
-        // A column that the table lacks is replaced, so that the others keep their indexes.
+        // The offset is selected in place of an optional column that is absent, so that the others keep their indexes.
         let [version, headers] = [&names.version, &names.headers]
             .map(|name| name.as_deref().map_or(offset.clone(), identifier));
         let in_bucket = format!("{topic} = ? AND {partition} = ? AND {bucket} = ?");
@@ -109,6 +120,7 @@ impl Outbox {
             )
             .into()
         };
+
         let kind = |name: &Option<String>| name.as_ref().map(|name| table.kind(name));
         Ok(Arc::new(Self {
             client,
@@ -145,12 +157,12 @@ impl Outbox {
         &self.shape
     }
 
-    /// The partitions of the configured shard.
+    /// Returns the partitions of the configured shard.
     pub fn own_partitions(&self) -> Vec<u32> {
         (0..self.config.partitions).filter(|it| self.config.shard().has(*it)).collect()
     }
 
-    /// The first `limit` rows after `after` and up to `until`.
+    /// Builds the query for a bucket's first `limit` rows after `after` and up to `until`.
     pub fn select(
         &self,
         projection: Projection,
@@ -175,22 +187,24 @@ impl Outbox {
         )
     }
 
-    /// `None` unless the cell has a time-based UUID.
+    /// Decodes the offset in the cell at `index`. Returns `None` unless the cell has a time-based UUID.
     pub fn offset(&self, cells: &Cells, index: usize) -> Option<Offset> {
         cells.offset(index).map(|offset| self.order.convert(offset))
     }
 
-    /// The message key of a fully read row.
+    /// Returns the message key of a row that was read with [`Projection::Rows`].
     pub fn key<'a>(&self, row: &'a Row) -> Option<Cow<'a, [u8]>> {
         text(&row.cells, KEY, self.key)
     }
 
-    /// `added` are further headers, encoded as [`pairs`].
-    pub fn event(&self, topic: &str, row: &Row, added: Option<&[u8]>) -> OutboxEvent {
+    /// Converts a row that was read with [`Projection::Rows`] to an event. `added_headers` are headers that the relay adds
+    /// to the row's own, as a list of names and values in the encoding of [`pairs`].
+    pub fn event(&self, topic: &str, row: &Row, added_headers: Option<&[u8]>) -> OutboxEvent {
         let Row { id, bucket, cells } = row;
         let key = self.key(row);
         let value = cells.bytes(VALUE);
         let version = self.version.and_then(|kind| text(cells, VERSION, kind));
+        // A defect is a reason why the row cannot be delivered. It travels with the event, in a column of its own.
         let (headers, defect) = match self.headers(cells) {
             Err(raw) => {
                 let raw = pairs::encode(&[("raw", Some(raw))]);
@@ -201,8 +215,10 @@ impl Outbox {
             }
             Ok(headers) => (headers, None),
         };
+
         let partition = bucket.partition.to_string();
         let offset = uuid_text(self.order.convert(id.offset).to_bytes());
+        // The values are in the order of `event_columns`.
         let values = [
             Some(&offset[..]),
             Some(topic.as_bytes()),
@@ -212,9 +228,11 @@ impl Outbox {
             value,
             version.as_deref(),
             headers.as_deref(),
-            added,
+            added_headers,
             defect.map(str::as_bytes),
         ];
+
+        // A tuple takes one tag byte per value, and four more for the length of a value that is not null.
         let size = values.iter().map(|value| value.map_or(1, |value| value.len() + 5)).sum();
         let tuple = Tuple::with_buffer(
             BytesMut::with_capacity(size),
@@ -223,7 +241,8 @@ impl Outbox {
         OutboxEvent { shape: Arc::clone(&self.shape), tuple }
     }
 
-    /// Encoded as [`pairs`], or else the value that is invalid.
+    /// Returns the row's headers in the encoding of [`pairs`], which a CQL map already has. If the column holds invalid
+    /// JSON, the error is its raw content.
     fn headers<'a>(&self, cells: &'a Cells) -> Result<Option<Cow<'a, [u8]>>, &'a [u8]> {
         match self.headers.zip(cells.bytes(HEADERS)) {
             None | Some((_, [])) => Ok(None),
@@ -233,7 +252,8 @@ impl Outbox {
     }
 }
 
-/// The topic and ID of the row behind an event, with the offset as the column has it.
+/// Returns the topic and the ID of the row that an event came from. The offset is the column's UUID, without
+/// [`OffsetOrder::convert`] applied.
 pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
     let text = |name| match event.tuple.value(event.shape.column(name)?)? {
         Value::Text(text) => std::str::from_utf8(text).ok(),
@@ -243,6 +263,7 @@ pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
     Some((text("topic")?.to_owned(), id))
 }
 
+/// Returns the columns of every event, given the types of two of the table's. The relay supplies those that start with `@`.
 fn columns(value: Kind, version: Option<Kind>) -> Vec<Column> {
     let columns = [
         ("offset", types::UUID),
@@ -259,7 +280,7 @@ fn columns(value: Kind, version: Option<Kind>) -> Vec<Column> {
     columns.map(|(name, type_oid)| Column { name: name.to_owned(), type_oid }).into()
 }
 
-/// Numbers and UUIDs as text, and everything else as it is.
+/// Returns a cell's content, with numbers and UUIDs formatted as text and everything else unchanged. `None` is null.
 pub fn text(cells: &Cells, index: usize, kind: Kind) -> Option<Cow<'_, [u8]>> {
     let bytes = cells.bytes(index)?;
     Some(match (kind, cells.int(index), bytes.try_into()) {
@@ -269,7 +290,10 @@ pub fn text(cells: &Cells, index: usize, kind: Kind) -> Option<Cow<'_, [u8]>> {
     })
 }
 
-/// As `headers_from` reads JSON: a string is its text, and anything else but `null` is its JSON.
+/// Converts a JSON object to headers in the encoding of [`pairs`], by the rules of the route setting `headers_from`: a string
+/// gives its text, `null` gives a null header, and any other value gives its JSON.
+///
+/// Returns `None` unless `json` is an object or `null`.
 fn json_headers(json: &[u8]) -> Option<Vec<u8>> {
     let members: Option<BTreeMap<String, &RawValue>> = serde_json::from_slice(json).ok()?;
     let value = |json: &RawValue| {

@@ -1,4 +1,9 @@
-//! What `run` needs of the cluster. It stops at the first error, whereas `check` prints every finding.
+//! Connects to the cluster, and checks that a relay can run on it. `pgoutbox run` fails with the first error, whereas
+//! `pgoutbox check` prints every result.
+//!
+//! A *group* is the relays that consume the outbox together, one per shard, and the *registry* lists the groups. Each shard
+//! has a *lease* row, which names its active instance and stores its progress. A *bucket* is one Cassandra partition of the
+//! outbox, and the *layout* is the configured partition count and bucket names. A *stray* row does not follow the layout.
 
 mod layout;
 
@@ -22,6 +27,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::routing::Router;
 
+/// The result of one check.
 #[derive(Clone, Debug)]
 pub struct Check {
     pub subject: String,
@@ -30,6 +36,7 @@ pub struct Check {
 
 #[derive(Clone, Debug)]
 pub enum Outcome {
+    /// The check has passed. The text says what it found.
     Ok(String),
     Warning(Failure),
     Error(Failure),
@@ -44,9 +51,11 @@ pub struct Connected {
 }
 
 impl Connected {
+    /// Connects, and fails unless all tables exist and the configured group is registered.
     pub async fn open(cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let client = Client::connect(cassandra).await?;
         let outbox = Outbox::describe(client.clone(), cassandra).await?;
+        // The first table is the outbox, which has just been checked.
         for table in schema::tables(cassandra).iter().skip(1) {
             table.require(&client).await?;
         }
@@ -54,33 +63,45 @@ impl Connected {
         Ok(Self { group: registry.require(cassandra).await?, outbox, registry })
     }
 
-    /// The state of the configured shard.
+    /// Returns the partition of the state table that belongs to the configured shard.
     pub fn relay(&self) -> StatePartition {
         self.registry.relay(&self.group, self.outbox.config.shard().index)
     }
 
-    pub async fn lease(&self, relay: &StatePartition) -> Result<LeaseRow, Failure> {
-        LeaseRow::read(relay).await?.ok_or_else(|| no_state(&self.group.name))
+    /// Reads a shard's lease row, without taking the lease.
+    pub async fn lease(&self, shard_state: &StatePartition) -> Result<LeaseRow, Failure> {
+        LeaseRow::read(shard_state).await?.ok_or_else(|| no_state(&self.group.name))
     }
 
-    /// What the last audit has found.
+    /// Returns the buckets in which the last audit found undelivered stray rows, or `None` before the first audit.
     pub async fn unread(&self) -> Result<Option<UnreadBuckets>, Failure> {
+        // Shard 0 stores the result for the whole group.
         UnreadBuckets::read(&self.registry.relay(&self.group, 0)).await
     }
 
-    /// Also judges a sample of the rows, and returns it. A relay does so only at startup: later, stray rows raise an alert.
+    /// Runs [`Self::basic_checks`] and, if they pass, checks a sample of the rows and the last audit. Returns the results
+    /// and the sample. A relay does this only at startup, because stray rows that appear later raise an alert instead.
     pub async fn all_checks(&self, config: &Config) -> (Vec<Check>, Vec<Head>) {
         let mut checks = self.checks(config).await;
         if first_error(&checks).is_err() {
             return (checks, Vec::new());
         }
-        let (of_rows, heads) = sampled(&self.outbox, &self.registry).await;
-        checks.extend(of_rows);
-        let unread = self.unread().await.map_or_else(Some, |it| it?.failure());
-        checks.extend(unread.map(|failure| Check::warning("audit", failure)));
+
+        let (row_checks, heads) = sampled(&self.outbox, &self.registry).await;
+        checks.extend(row_checks);
+
+        let audit_problem = match self.unread().await {
+            Ok(Some(unread_buckets)) => unread_buckets.failure(),
+            Ok(None) => None,
+            Err(failure) => Some(failure),
+        };
+        if let Some(failure) = audit_problem {
+            checks.push(Check::warning("audit", failure));
+        }
         (checks, heads)
     }
 
+    /// Checks the table's columns, the permissions, the lease and the registered topics.
     pub async fn checks(&self, config: &Config) -> Vec<Check> {
         let outbox = &self.outbox;
         let group = &self.group;
@@ -94,6 +115,7 @@ impl Connected {
             Some(holder) => format!("its lease was last held by {holder}"),
             None => "its lease is free".to_owned(),
         });
+
         let mut checks = vec![
             Check::of("cluster", Ok(format!("{nodes} in `{}`", datacenters.join("`, `")))),
             Check::of(
@@ -114,20 +136,25 @@ impl Connected {
         checks
     }
 
-    /// Tries each kind of statement on a row that does not exist.
+    /// Checks the permissions by trying each kind of statement on a row that does not exist, such as one of the topic `/`.
     async fn check_access(&self) -> Result<(), Failure> {
         let Outbox { client, config, name, in_bucket, consistency, .. } = &*self.outbox;
-        let bucket = Bucket {
-            partition: 0,
-            name: config
-                .buckets
-                .names(super::offset::minute_of(super::offset::ago(config.delay)))
-                .swap_remove(0),
-            is_stray: false,
-        };
-        let read =
-            self.outbox.select(Projection::Offsets, "/", &bucket, (Offset::MIN, Offset::MAX), 1);
+
+        // Read from the outbox. The bucket's name must be valid for its column, so use a current one.
+        let current_minute = super::offset::minute_of(super::offset::ago(config.delay));
+        let bucket_name = config.buckets.names(current_minute).swap_remove(0);
+        let bucket = Bucket { partition: 0, name: bucket_name, is_stray: false };
+        let row_limit = 1;
+        let read = self.outbox.select(
+            Projection::Offsets,
+            "/",
+            &bucket,
+            (Offset::MIN, Offset::MAX),
+            row_limit,
+        );
         client.run(name, &read, *consistency).await?;
+
+        // Delete a nonexistent entry of the state table, then write to the lock table and the table of sent rows.
         self.relay().remove("check", "").await?;
         LockTable::new(&self.outbox).check_writable().await?;
         let sent = schema::sent(config).name;
@@ -136,6 +163,8 @@ impl Connected {
             sent.cql()
         );
         client.run(&sent, &Query::new(text, []), Consistency::Quorum).await?;
+
+        // Only retention deletes from the outbox.
         if config.keep.is_some() {
             let offset = identifier(&config.columns.offset);
             let text =
@@ -157,16 +186,22 @@ impl Check {
     }
 }
 
-/// Compares a sample of the rows with the configuration.
+/// Compares a sample of the rows with the layout. Returns the results, and the first row of each sampled bucket. A failure
+/// to read the sample is only a warning.
 pub async fn sampled(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<Head>) {
     let read = async {
-        let mut cleaned = None;
+        // Find the latest time up to which retention has deleted any topic's rows.
+        let mut cleaned_before = None;
         for topic in &outbox.config.topics {
-            cleaned = cleaned.max(registry.cleaned(topic).await?);
+            if let Some(time) = registry.cleaned(topic).await?
+                && cleaned_before.is_none_or(|latest| time > latest)
+            {
+                cleaned_before = Some(time);
+            }
         }
         let heads = listing::sample(outbox).await?;
-        let mut checks = check_rows(&outbox.config, &heads, cleaned);
-        // The relay was delivering beside these rows, so a restart must not stop it.
+        let mut checks = check_rows(&outbox.config, &heads, cleaned_before);
+        // If the relay has already run with this layout, stray rows must not prevent its restart.
         if first_error(&checks).is_err() && has_run_with_layout(&outbox.config, registry).await? {
             for check in &mut checks {
                 if let Outcome::Error(failure) = &check.outcome {

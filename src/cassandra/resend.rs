@@ -1,4 +1,10 @@
 //! Selects the rows of a resend, for the command that counts them and for the relay that sends them.
+//!
+//! A row is *selected* if it matches the request. The later rows of its key are *followers*. Unless the request has
+//! `--only`, they are resent too, so that the key ends with its newest event.
+//!
+//! A request can also name *stray* rows, which are in a partition or bucket where the relay does not look. A row's
+//! *offset* is a time-based UUID, which is also its event ID.
 
 use std::sync::Arc;
 
@@ -12,34 +18,37 @@ use super::store::requests::{ResendRequest, StrayRange};
 use crate::config::Shard;
 use crate::primitives::failure::Failure;
 
-/// Must see one topic's rows in order, from the request's start.
+/// Decides which rows of one topic to resend. It must be given all rows in order, from the request's start.
 #[derive(Debug, Default)]
 pub struct Selection {
+    /// The keys of the rows selected so far.
     keys: Followers,
-    /// Rows that were taken only because they follow a selected one.
+    /// The number of followers so far.
     followers: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct ResendCount {
     pub events: u64,
-    /// Those of the events that follow a selected one.
+    /// How many of the events are followers.
     pub followers: u64,
     pub keys: u64,
 }
 
 impl Selection {
-    /// Whether the row is selected or follows a selected one. `may_start` is false once the request is canceled.
+    /// Returns whether the row is selected or is a follower, and remembers the key of a selected row. `may_select` is false
+    /// once the request is canceled, after which only followers are resent.
     pub fn takes(
         &mut self,
         request: &ResendRequest,
         outbox: &Outbox,
         row: &Row,
-        may_start: bool,
+        may_select: bool,
     ) -> bool {
         let key = outbox.key(row);
         let time = row.id.offset.time();
-        let is_selected = may_start
+        // A request that names stray rows selects no others.
+        let is_selected = may_select
             && (request.extension.strays.is_empty() || row.bucket.is_stray)
             && (request.ids.is_empty()
                 || request.ids.contains(&outbox.order.convert(row.id.offset)))
@@ -50,35 +59,42 @@ impl Selection {
             self.keys.insert(key.as_deref());
             return true;
         }
-        let follows = !request.extension.only && self.keys.contains(key.as_deref());
-        self.followers += u64::from(follows);
-        follows
+
+        let is_follower = !request.extension.only && self.keys.contains(key.as_deref());
+        if is_follower {
+            self.followers += 1;
+        }
+        is_follower
     }
 
-    /// Whether no row after `cursor` can be taken.
-    pub fn is_exhausted(&self, request: &ResendRequest, cursor: Cursor, may_start: bool) -> bool {
-        let is_past = request.until.is_some_and(|until| cursor.minute > minute_of(until) + 1);
-        (request.extension.only || self.keys.is_empty()) && (is_past || !may_start)
+    /// Returns whether no row after `cursor` can be selected or be a follower.
+    pub fn is_exhausted(&self, request: &ResendRequest, cursor: Cursor, may_select: bool) -> bool {
+        // Allow one more minute, because a row's bucket can be slightly later than its offset.
+        let is_past_until = request.until.is_some_and(|until| cursor.minute > minute_of(until) + 1);
+        let may_have_followers = !request.extension.only && !self.keys.is_empty();
+        let may_select_more = may_select && !is_past_until;
+        !may_have_followers && !may_select_more
     }
 }
 
-/// One shard's scan of a topic of the request. A stray partition goes with its non-negative remainder, where a corrected writer
-/// puts the same keys.
+/// Creates the scan with which one shard reads `topic` for the request, including its part of the stray rows.
 pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: Shard) -> Scan {
-    let count = outbox.config.partitions;
+    let partition_count = outbox.config.partitions;
     let from = request.from.get(topic).copied().unwrap_or_default();
     let mut scan = Scan::new(
         outbox,
         topic,
-        whole((0..count).filter(|it| shard.has(*it))),
+        whole((0..partition_count).filter(|it| shard.has(*it))),
         Projection::Rows,
         from,
     );
+
     for StrayRange { bucket, after, until } in &request.extension.strays {
-        if bucket.topic == topic
-            && u32::try_from(bucket.partition.rem_euclid(count.into()))
-                .is_ok_and(|it| shard.has(it))
-        {
+        // A partition that is out of range belongs to the shard of its non-negative remainder, because that is where the
+        // application will put the same keys once it is corrected.
+        let corrected_partition = bucket.partition.rem_euclid(partition_count.into());
+        let is_own = u32::try_from(corrected_partition).is_ok_and(|partition| shard.has(partition));
+        if bucket.topic == topic && is_own {
             let range = BucketRange { bucket: bucket.to_bucket(), after: *after, until: *until };
             scan.strays.entry(minute_of(until.time())).or_default().push(range);
         }
@@ -86,7 +102,7 @@ pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: S
     scan
 }
 
-/// What the group's relays would resend now. `visit` sees each row with its topic.
+/// Counts what the relays of all shards would resend now, and calls `visit` with the topic and each such row.
 pub async fn count(
     connected: &Connected,
     request: &ResendRequest,
@@ -97,19 +113,19 @@ pub async fn count(
     for (shard, relay) in Shard::all(group.shards).zip(registry.relays(group)) {
         let progress = connected.lease(&relay).await?.progress;
         for topic in request.from.keys() {
+            // The resend ends at the relay's stored cursor, because later rows are still to be delivered normally.
             let end = progress.topics.get(topic).map(|it| it.cursor).unwrap_or_default();
             let mut scan = scan(outbox, request, topic, shard);
             let mut selection = Selection::default();
-            while scan.cursor() < end && !selection.is_exhausted(request, scan.cursor(), true) {
-                for row in scan
-                    .next(end)
-                    .await?
-                    .rows
-                    .iter()
-                    .filter(|row| selection.takes(request, outbox, row, true))
-                {
-                    count.events += 1;
-                    visit(topic, row);
+            let may_select = true;
+            while scan.cursor() < end && !selection.is_exhausted(request, scan.cursor(), may_select)
+            {
+                let chunk = scan.next(end).await?;
+                for row in &chunk.rows {
+                    if selection.takes(request, outbox, row, may_select) {
+                        count.events += 1;
+                        visit(topic, row);
+                    }
                 }
             }
             count.keys += selection.keys.count() as u64;

@@ -1,6 +1,11 @@
-//! Deletes old minutes, oldest first, once every group has consumed each of their rows.
+//! Deletes old rows from the Cassandra outbox, for `pgoutbox clean` and in the relay's background. It works minute by
+//! minute, oldest first, and stops at the first minute with a row that some consumer still needs.
 //!
-//! Whole buckets or ranges are deleted, behind every cursor, so no read meets a tombstone per row.
+//! A *bucket* is one Cassandra partition of the table. It holds one minute, or belongs to a fixed *pool* that is used for
+//! all minutes. Its rows are ordered by *offset*, a time-based UUID, and a row is *stray* if its offset belongs in another
+//! bucket. A relay logs the rows that it has sent, and *sweeps* past minutes for rows that are missing from that log.
+//!
+//! Only whole buckets or ranges are deleted, behind every consumer's position, so no read meets a tombstone per row.
 
 mod consumers;
 
@@ -27,30 +32,37 @@ use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 
-/// What became of one topic.
+/// The background task runs this many times per retention period, and at least every `MAX_CLEANING_INTERVAL`.
+const CLEANINGS_PER_PERIOD: u32 = 10;
+const MAX_CLEANING_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The result of cleaning one topic.
 #[derive(Debug, Default)]
 pub struct Cleaned {
     pub topic: String,
+    /// The number of rows that were deleted, or that a dry run would delete.
     pub rows: u64,
-    /// Why the oldest remaining minute stays, although it is old enough.
+    /// Why the oldest remaining minute was kept, if it is old enough to be deleted.
     pub held: Option<Held>,
 }
 
-/// Cleans the configured topics.
+/// Deletes the consumed rows of the configured topics that are older than `keep`. A dry run only counts them.
 pub async fn clean(
     connected: &Connected,
     keep: Duration,
-    is_dry: bool,
+    is_dry_run: bool,
 ) -> Result<Vec<Cleaned>, Failure> {
     let outbox = &connected.outbox;
     let began = Timestamp::now();
-    let end = minute_of(ago(keep));
+    let end_minute = minute_of(ago(keep));
     let partitions = whole(0..outbox.config.partitions);
     let mut reports = Vec::new();
     for topic in &outbox.config.topics {
         let mut report = Cleaned { topic: topic.clone(), ..Cleaned::default() };
-        let mut from = 0;
-        while let Some(minute) = first_minute(outbox, topic, partitions.clone(), from..end).await? {
+        let mut next_minute = 0;
+        while let Some(minute) =
+            first_minute(outbox, topic, partitions.clone(), next_minute..end_minute).await?
+        {
             let mut consumers = Consumers::read(connected, topic).await?;
             let (rows, strays) = verify(outbox, topic, minute, &mut consumers).await?;
             report.held = consumers.held();
@@ -59,28 +71,33 @@ pub async fn clean(
                 let by = "the audit, because their bucket does not match their offset".to_owned();
                 report.held = (rows > 0).then(|| Held { by, rows, fix: format!("`{AUDIT}`") });
             }
+
             if report.held.is_some() {
-                if !is_dry {
-                    consumers.request_sweeps(Cursor::start(minute), Cursor::start(end)).await?;
+                if !is_dry_run {
+                    consumers
+                        .request_sweeps(Cursor::start(minute), Cursor::start(end_minute))
+                        .await?;
                 }
                 break;
             }
-            if !is_dry {
+
+            if !is_dry_run {
+                // Record how far the topic is cleaned before deleting anything.
                 connected.registry.raise_cleaned(topic, Cursor::start(minute + 1).time()).await?;
                 delete(outbox, topic, minute, began).await?;
-                // Afterwards, or the rows would look late.
+                // Delete the log of sent rows last. Otherwise a sweep would take the remaining rows for unsent ones.
                 consumers.forget(minute).await?;
             }
-            report.rows = report.rows + rows;
-            from = minute + 1;
+            report.rows += rows;
+            next_minute = minute + 1;
         }
         reports.push(report);
     }
     Ok(reports)
 }
 
-/// Shows every row of the minute to the consumers, and counts them. A row that only one replica has counts too.
-/// Also returns the buckets with rows of another time.
+/// Reads every row of the minute, and lets `consumers` count those that they still need. Returns the total number of rows,
+/// and the buckets with stray rows. It reads from all replicas, so that a row that only one of them has counts too.
 async fn verify(
     outbox: &Arc<Outbox>,
     topic: &str,
@@ -95,6 +112,7 @@ async fn verify(
         Cursor::start(minute),
     );
     scan.reader.consistency = Consistency::All;
+
     let mut rows = 0;
     let mut strays = BTreeSet::new();
     while scan.cursor().minute == minute {
@@ -116,8 +134,8 @@ async fn verify(
     Ok((rows, strays))
 }
 
-/// The timestamp spares rows that were written after the cleaning began. A pool's range starts at the lowest offset, so
-/// that its tombstone replaces the earlier ones. A `uuid` column can have values outside every range, which were never read.
+/// Deletes one minute of a topic in all partitions. The deletion has the timestamp `began`, so it spares rows that were
+/// written after the cleaning began.
 async fn delete(
     outbox: &Outbox,
     topic: &str,
@@ -125,18 +143,22 @@ async fn delete(
     began: Timestamp,
 ) -> Result<(), Failure> {
     let Outbox { client, config, name, in_bucket, .. } = outbox;
+    // `until` is the last offset to delete, or `None` to delete whole buckets.
     let until = match config.buckets {
+        // The range always starts at the lowest offset, so that its tombstone replaces the earlier ones.
         Buckets::Pool(_) => Some(minute_start(minute + 1)),
-        Buckets::Minutes(_) => (outbox.order == OffsetOrder::Uuid).then_some(Offset::MAX),
+        // A `uuid` column can hold values outside the range of offsets. Those rows were never read, and must stay.
+        Buckets::Minutes(_) if outbox.order == OffsetOrder::Uuid => Some(Offset::MAX),
+        Buckets::Minutes(_) => None,
     };
-    let bounds: Vec<_> = until
-        .into_iter()
-        .flat_map(|it| [Offset::MIN, it])
-        .map(|it| Param::from(outbox.order.convert(it)))
-        .collect();
-    let range = until.map_or(String::new(), |_| {
-        format!(" AND {0} > ? AND {0} <= ?", identifier(&config.columns.offset))
-    });
+    let mut bounds = Vec::new();
+    let mut range = String::new();
+    if let Some(until) = until {
+        bounds.push(Param::from(outbox.order.convert(Offset::MIN)));
+        bounds.push(Param::from(outbox.order.convert(until)));
+        range = format!(" AND {0} > ? AND {0} <= ?", identifier(&config.columns.offset));
+    }
+
     let text: Arc<str> =
         format!("DELETE FROM {} USING TIMESTAMP ? WHERE {in_bucket}{range}", name.cql()).into();
     let mut queries = Vec::new();
@@ -153,22 +175,32 @@ async fn delete(
     client.run_all(name, &queries, Consistency::All).await.map(drop)
 }
 
-/// Cleans periodically until the set is dropped. Only the active relay of the first shard does.
+/// Starts a task that cleans periodically, until the returned `JoinSet` is dropped. Only the active instance of the first
+/// shard cleans, and only if retention is configured.
 pub fn start(
     cassandra: &CassandraConfig,
     metrics: Arc<Metrics>,
-    stands_by: impl Fn() -> bool + Send + 'static,
+    is_standby: impl Fn() -> bool + Send + 'static,
 ) -> JoinSet<()> {
     let cassandra = cassandra.clone();
     let mut task = JoinSet::new();
-    let Some(keep) = cassandra.keep.filter(|_| cassandra.shard().index == 0) else { return task };
+    let Some(keep) = cassandra.keep else { return task };
+    if cassandra.shard().index != 0 {
+        return task;
+    }
+
     task.spawn(async move {
         loop {
-            sleep((keep / 10).min(Duration::from_secs(600))).await;
-            if stands_by() {
+            sleep((keep / CLEANINGS_PER_PERIOD).min(MAX_CLEANING_INTERVAL)).await;
+            if is_standby() {
                 continue;
             }
-            match async { clean(&Connected::open(&cassandra).await?, keep, false).await }.await {
+            let connect_and_clean = async {
+                let connected = Connected::open(&cassandra).await?;
+                let is_dry_run = false;
+                clean(&connected, keep, is_dry_run).await
+            };
+            match connect_and_clean.await {
                 Ok(reports) => report(&reports, &metrics),
                 Err(failure) => {
                     warn!(%failure, fix = failure.known_fix(), "cannot delete old rows");

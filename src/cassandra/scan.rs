@@ -1,4 +1,9 @@
-//! Reads a topic minute by minute, merging all its partitions and buckets by offset.
+//! Reads a topic of the Cassandra outbox minute by minute, and merges each minute's rows in offset order. The relay's
+//! source, resends and retention all read through a [`Scan`].
+//!
+//! A *bucket* is one Cassandra partition of the table. It holds one minute of a topic's partition, or belongs to a fixed
+//! *pool* that is used for all minutes. Its rows are ordered by *offset*, a time-based UUID. A partition's *floor* is the
+//! offset up to which its rows are ignored. Minutes are counted from the Unix epoch.
 
 mod skip;
 
@@ -17,13 +22,14 @@ use crate::primitives::failure::Failure;
 #[derive(Debug)]
 pub struct Scan {
     pub reader: MergeReader,
-    /// Further rows to merge, by the minute of their offsets.
+    /// Ranges of misplaced rows to merge in, which are outside the configured buckets, by the minute of their offsets.
     pub strays: BTreeMap<i64, Vec<BucketRange>>,
-    /// Each partition with the offset up to which its rows are ignored.
+    /// The partitions to read, each with its floor.
     partitions: Vec<(u32, Offset)>,
     cursor: Cursor,
-    /// The end of what the reader has open.
+    /// The end of the ranges that `reader` is working through, or `None` if it has none open.
     open_to: Option<Cursor>,
+    /// Jumps over empty minutes. It is used while its `stride`, the number of minutes to probe next, is above zero.
     skipper: Skipper,
 }
 
@@ -35,6 +41,7 @@ pub struct Chunk {
 }
 
 impl Scan {
+    /// Creates a scan that starts after `cursor`. Each of the `partitions` is given with its floor.
     pub fn new(
         outbox: &Arc<Outbox>,
         topic: &str,
@@ -52,7 +59,8 @@ impl Scan {
         }
     }
 
-    /// Does not rely on an earlier listing of the buckets, which may lack late rows.
+    /// Makes the scan find rows that were inserted late, into past minutes. It then skips no minute on the basis of a
+    /// cached list of buckets from before this call.
     #[must_use]
     pub fn with_late_rows(mut self) -> Self {
         self.skipper.listed_since = Some(Instant::now());
@@ -63,11 +71,12 @@ impl Scan {
         &self.reader.topic
     }
 
-    /// Everything up to here has been returned.
+    /// Returns the position up to which all rows have been returned.
     pub fn cursor(&self) -> Cursor {
         self.cursor
     }
 
+    /// Restarts the scan after `cursor`, with another selection of columns.
     pub fn seek(&mut self, cursor: Cursor, projection: Projection) {
         self.reader = MergeReader::new(&self.reader.outbox, self.topic(), projection);
         self.cursor = cursor;
@@ -78,45 +87,57 @@ impl Scan {
     /// Advances towards `to`, possibly without finding a row. After a failure, the call can be repeated.
     pub async fn next(&mut self, to: Cursor) -> Result<Chunk, Failure> {
         let Cursor { minute, after } = self.cursor;
+        // Skipping must stop at the next minute with misplaced rows, because the skipper does not see them.
         let skip_to =
             self.strays.range(minute..).next().map_or(to.minute, |(next, _)| to.minute.min(*next));
+        let may_skip = self.skipper.stride > 0 && after == Offset::MIN && minute < skip_to;
         let end = match self.open_to {
             Some(end) => end,
             None if self.cursor >= to => return Ok(Chunk::default()),
-            None if self.skipper.stride > 0 && after == Offset::MIN && minute < skip_to => {
-                self.cursor = Cursor::start(
-                    self.skipper.step(&self.reader, &self.partitions, minute..skip_to).await?,
-                );
+            None if may_skip => {
+                let next_minute =
+                    self.skipper.step(&self.reader, &self.partitions, minute..skip_to).await?;
+                self.cursor = Cursor::start(next_minute);
                 return Ok(Chunk::default());
             }
             None => self.open(to),
         };
+
         let (rows, complete_to) = self.reader.next().await?;
-        self.skipper.stride = usize::from(rows.is_empty());
-        self.cursor = complete_to.map_or(end, |after| Cursor { minute, after });
-        self.open_to = complete_to.and(Some(end));
+        // After an empty read, start to probe for the next minute that has rows.
+        self.skipper.stride = if rows.is_empty() { 1 } else { 0 };
+        if let Some(after) = complete_to {
+            self.cursor = Cursor { minute, after };
+            self.open_to = Some(end);
+        } else {
+            // The reader has exhausted its ranges.
+            self.cursor = end;
+            self.open_to = None;
+        }
         Ok(Chunk { minute, rows })
     }
 
+    /// Opens the reader on the rest of the cursor's minute, but not beyond `to`. Returns where those ranges end.
     fn open(&mut self, to: Cursor) -> Cursor {
         let Cursor { minute, after } = self.cursor;
         let end = to.min(Cursor::start(minute + 1));
         let until = if end.minute > minute { Offset::MAX } else { end.after };
         let strays = self.strays.get(&minute).into_iter().flatten().cloned();
-        let whole = ranges(&self.reader.outbox, &self.partitions, minute, minute + 1)
+        let minute_ranges = ranges(&self.reader.outbox, &self.partitions, minute, minute + 1)
             .into_iter()
             .chain(strays);
-        let unread = |it: BucketRange| BucketRange {
-            after: it.after.max(after),
-            until: it.until.min(until),
-            ..it
+        let unread_part = |range: BucketRange| BucketRange {
+            after: range.after.max(after),
+            until: range.until.min(until),
+            ..range
         };
-        self.reader.open(whole.map(unread), Some(minute));
-        *self.open_to.insert(end)
+        self.reader.open(minute_ranges.map(unread_part), Some(minute));
+        self.open_to = Some(end);
+        end
     }
 }
 
-/// The first minute of the period that has a row after its partition's offset.
+/// Returns the first minute of `period` in which one of the `partitions` has a row above its floor.
 pub async fn first_minute(
     outbox: &Arc<Outbox>,
     topic: &str,
@@ -134,20 +155,21 @@ pub async fn first_minute(
     Ok(None)
 }
 
-/// The partitions, with all their rows.
+/// Pairs each partition with the lowest floor, so that a scan reads all its rows.
 pub fn whole(partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, Offset)> {
     partitions.into_iter().map(|partition| (partition, Offset::MIN)).collect()
 }
 
-/// Where the rows of `minute` are. With a pool, the ranges extend to the minute `end`.
+/// Returns the bucket ranges that hold the rows of `minute`, above each partition's floor. With a pool, they extend to the
+/// start of `end_minute`, which is otherwise ignored.
 fn ranges(
     outbox: &Outbox,
     partitions: &[(u32, Offset)],
     minute: i64,
-    end: i64,
+    end_minute: i64,
 ) -> Vec<BucketRange> {
     let (start, until) = match outbox.config.buckets {
-        Buckets::Pool(_) => (minute_start(minute), minute_start(end)),
+        Buckets::Pool(_) => (minute_start(minute), minute_start(end_minute)),
         Buckets::Minutes(_) => (Offset::MIN, Offset::MAX),
     };
     let names = outbox.config.buckets.names(minute);

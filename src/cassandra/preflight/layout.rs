@@ -1,4 +1,11 @@
-//! Compares existing rows with the configuration. A relay that reads the wrong buckets would look healthy. Pure.
+//! Compares a sample of existing rows with the configuration, for the preflight checks. A relay that reads the wrong
+//! buckets would otherwise look healthy. This module does no I/O.
+//!
+//! The table's partition key is a topic, a partition number and a *bucket*, whose name is either a minute or one of a fixed
+//! *pool*. A row's *offset* is a time-based UUID. The sample has the first row, or *head*, of each of some buckets.
+//!
+//! A *stray* row is not where the relay looks for it. A wrong partition or bucket is an error only if it affects the
+//! *current* rows, the newest of the sample, because those show what the application's writers do now.
 
 use super::Check;
 use crate::cassandra::listing::Head;
@@ -10,29 +17,39 @@ use crate::primitives::unit::counted;
 
 /// Time zones differ by multiples of this many minutes.
 const ZONE_STEP: i64 = 15;
-/// Formats that a fix can suggest.
+/// The largest possible distance of a time zone from UTC.
+const MAX_ZONE_MINUTES: i64 = 18 * 60;
+/// Common formats of bucket names, which a fix can suggest.
 const PATTERNS: [&str; 5] =
     ["%Y-%m-%dT%H:%M", "%Y%m%d%H%M", "%Y-%m-%d %H:%M", "%Y-%m-%d-%H-%M", "%Y-%m-%dT%H:%M:00Z"];
+/// The formats that count from the Unix epoch, each with its setting's name and its units per minute.
 const EPOCHS: [(&str, i64); 3] =
     [("epoch_minutes", 1), ("epoch_seconds", 60), ("epoch_millis", 60_000)];
 
-/// Rows that are within this many seconds of the newest one show what the writers do today.
+/// A row is current if it is within this many seconds of the newest one, or in the newest quarter of the sample.
 const CURRENT_SECONDS: f64 = 600.0;
 
-/// Retention has deleted the regular rows before `cleaned`, so any that remain are stray.
+/// Unused partitions are reported only if the sample has at least this many buckets per configured partition.
+const MIN_SAMPLES_PER_PARTITION: usize = 4;
+
+/// Returns a check for each kind of mismatch in the sample, or a single passed check if there is none.
+///
+/// Retention has deleted the regular rows before `cleaned_before`, so any that remain are stray and never count as current.
 pub fn check_rows(
     config: &CassandraConfig,
     heads: &[Head],
-    cleaned: Option<Timestamp>,
+    cleaned_before: Option<Timestamp>,
 ) -> Vec<Check> {
-    let own: Vec<&Head> = heads.iter().filter(|head| config.topics.contains(&head.topic)).collect();
-    let mut checks = Vec::from_iter(topics(config, heads, &own));
-    checks.extend(offsets(&own));
-    let (dated, current) = by_age(&own, cleaned);
+    let in_configured_topics: Vec<&Head> =
+        heads.iter().filter(|head| config.topics.contains(&head.topic)).collect();
+    let mut checks = Vec::from_iter(topics(config, heads, &in_configured_topics));
+    checks.extend(offsets(&in_configured_topics));
+    let (dated, current) = by_age(&in_configured_topics, cleaned_before);
     checks.extend(partitions(config, &dated, &current));
     checks.extend(buckets(config, &dated, &current));
+
     if checks.is_empty() {
-        let message = match own.len() {
+        let message = match in_configured_topics.len() {
             0 => "the sample has none to compare with the configuration".to_owned(),
             count => {
                 format!("a sample of {} matches the configuration", counted(count as u64, "bucket"))
@@ -43,7 +60,7 @@ pub fn check_rows(
     checks
 }
 
-/// Whether the row is in the bucket where the relay looks for it.
+/// Returns whether a row with this offset belongs in `bucket`. A bucket's minute may be off by up to half a time zone step.
 pub fn is_in_place(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
     match buckets {
         Buckets::Minutes(format) => shift(format, bucket, offset) == Some(0),
@@ -51,19 +68,28 @@ pub fn is_in_place(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
     }
 }
 
-/// The rows with a time, and the newest of them. Only those can make a mismatch an error.
-fn by_age<'a>(heads: &[&'a Head], cleaned: Option<Timestamp>) -> (Vec<&'a Head>, Vec<&'a Head>) {
+/// Returns two lists, both newest first: the rows that have a time-based offset, and the current rows among them.
+fn by_age<'a>(
+    heads: &[&'a Head],
+    cleaned_before: Option<Timestamp>,
+) -> (Vec<&'a Head>, Vec<&'a Head>) {
     let mut dated: Vec<_> =
         heads.iter().filter_map(|head| Some((head.offset?.time(), *head))).collect();
     dated.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
     let newest = dated.first().map(|(time, _)| *time).unwrap_or_default();
-    let current = dated.iter().enumerate().filter(|(rank, (time, _))| {
-        Some(*time) >= cleaned
-            && (*rank < dated.len() / 4 || newest.seconds_since(*time) < CURRENT_SECONDS)
-    });
-    (dated.iter().map(|(_, head)| *head).collect(), current.map(|(_, (_, head))| *head).collect())
+
+    let mut current = Vec::new();
+    for (rank, (time, head)) in dated.iter().enumerate() {
+        let is_left_by_retention = cleaned_before.is_some_and(|cutoff| *time < cutoff);
+        let is_recent = rank < dated.len() / 4 || newest.seconds_since(*time) < CURRENT_SECONDS;
+        if is_recent && !is_left_by_retention {
+            current.push(*head);
+        }
+    }
+    (dated.iter().map(|(_, head)| *head).collect(), current)
 }
 
+/// Reports UUIDs that are not time-based. It is an error if the sample has no others.
 fn offsets(heads: &[&Head]) -> Option<Check> {
     let head = heads.iter().find(|head| head.offset.is_none())?;
     let failure = Failure::fixable(format!(
@@ -78,25 +104,35 @@ fn mismatch(subject: &str, failure: Failure, is_error: bool) -> Check {
     if is_error { Check::of(subject, Err(failure)) } else { Check::warning(subject, failure) }
 }
 
-fn topics(config: &CassandraConfig, heads: &[Head], own: &[&Head]) -> Option<Check> {
-    let other = heads.first().filter(|_| own.is_empty())?;
-    let meant = config
+/// Warns if the sample has rows, but none of a configured topic.
+fn topics(
+    config: &CassandraConfig,
+    heads: &[Head],
+    in_configured_topics: &[&Head],
+) -> Option<Check> {
+    if !in_configured_topics.is_empty() {
+        return None;
+    }
+    let other = heads.first()?;
+    let similar_topic = config
         .topics
         .iter()
         .find_map(|topic| nearest(topic, heads.iter().map(|it| it.topic.as_str())));
     let message = format!(
         "the sampled rows have only other topics, such as `{}`{}",
         other.topic,
-        did_you_mean(meant)
+        did_you_mean(similar_topic)
     );
     Some(Check::warning("topics", Failure::fixable(message).fix("check `source.cassandra.topics`")))
 }
 
+/// Reports rows outside the configured partitions, or that the upper half of those partitions seems unused.
 fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
     let numbers = || heads.iter().map(|head| head.partition);
     let lowest = numbers().min()?;
     let highest = numbers().max()?;
     let count = i64::from(config.partitions);
+
     if highest >= count {
         let failure = Failure::fixable(format!(
             "the table has rows in partition {highest}, but only {count} partitions are configured"
@@ -111,12 +147,15 @@ fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> O
             current.iter().any(|head| head.partition >= count),
         ));
     }
+
     let (message, fix) = if lowest < 0 {
         (
             format!("the table has rows in partition {lowest}, which the relay never reads"),
             "make the writers compute a partition from 0 on",
         )
-    } else if highest < count / 2 && heads.len() >= 4 * config.partitions as usize {
+    } else if highest < count / 2
+        && heads.len() >= MIN_SAMPLES_PER_PARTITION * config.partitions as usize
+    {
         (
             format!(
                 "{count} partitions are configured, but the sampled rows use none above {highest}"
@@ -129,11 +168,11 @@ fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> O
     Some(Check::warning("partitions", Failure::fixable(message).fix(fix)))
 }
 
-/// A few stray rows must not stop the relay.
+/// Reports rows in unexpected buckets. It is an error if both the whole sample and its current rows have too many.
 fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
-    let fits =
+    let is_expected =
         |head: &Head| head.offset.is_some_and(|it| is_in_place(&config.buckets, &head.bucket, it));
-    let wrong: Vec<_> = heads.iter().filter(|head| !fits(head)).collect();
+    let wrong: Vec<_> = heads.iter().filter(|head| !is_expected(head)).collect();
     let newest = wrong.iter().max_by_key(|head| head.offset)?;
     let time = newest.offset?.time();
     let is_pool = matches!(config.buckets, Buckets::Pool(_));
@@ -148,41 +187,46 @@ fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Opti
         || "set `source.cassandra.buckets` to the writers' scheme".to_owned(),
         |buckets| format!("set `source.cassandra.buckets` to `{buckets}`"),
     ));
-    let is_wrong = |heads: &[&Head]| {
-        heads.iter().filter(|head| !fits(head)).count() > if is_pool { 0 } else { heads.len() / 2 }
+
+    // A few stray rows must not stop the relay, so up to half of the minute buckets may be wrong. A name that is missing
+    // from a pool is never read, so none is tolerated there.
+    let has_too_many_strays = |heads: &[&Head]| {
+        let tolerated = if is_pool { 0 } else { heads.len() / 2 };
+        heads.iter().filter(|head| !is_expected(head)).count() > tolerated
     };
-    Some(mismatch("buckets", failure, is_wrong(heads) && is_wrong(current)))
+    Some(mismatch("buckets", failure, has_too_many_strays(heads) && has_too_many_strays(current)))
 }
 
-/// How far the bucket is ahead of its row, in minutes, rounded to a time zone.
+/// Returns how many minutes the bucket's name is ahead of its row's offset, rounded to the nearest time zone step. Returns
+/// `None` if the name does not have this format.
 fn shift(format: &MinuteFormat, bucket: &str, offset: Offset) -> Option<i64> {
     let minutes = format.minute(bucket)?.checked_sub(minute_of(offset.time()))?;
     Some(minutes.saturating_add(ZONE_STEP / 2).div_euclid(ZONE_STEP) * ZONE_STEP)
 }
 
-/// The setting that would explain the bucket, as YAML.
+/// Returns, as YAML, a `buckets` setting under which this row would be in the right bucket, if a known format gives one.
 fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
     let bucket = &head.bucket;
     let offset = head.offset?;
-    let own = match configured {
+    let configured_pattern = match configured {
         Buckets::Minutes(MinuteFormat::Pattern { pattern, .. }) => Some(pattern.as_str()),
         _ => None,
     };
-    let by_pattern = own.into_iter().chain(PATTERNS).find_map(|pattern| {
+    let by_pattern = configured_pattern.into_iter().chain(PATTERNS).find_map(|pattern| {
         let zone =
             shift(&MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 }, bucket, offset)?;
         let sign = if zone < 0 { '-' } else { '+' };
-        let size = zone.checked_abs().filter(|it| *it <= 18 * 60)?;
+        let zone_minutes = zone.checked_abs().filter(|it| *it <= MAX_ZONE_MINUTES)?;
         let pattern = pattern.replace('\'', "''");
         Some(format!(
             "{{minutes: '{pattern}', time_zone: '{sign}{:02}:{:02}'}}",
-            size / 60,
-            size % 60
+            zone_minutes / 60,
+            zone_minutes % 60
         ))
     });
-    let epoch = EPOCHS
-        .into_iter()
-        .find(|(_, factor)| shift(&MinuteFormat::Epoch(*factor), bucket, offset) == Some(0));
+    let epoch = EPOCHS.into_iter().find(|(_, units_per_minute)| {
+        shift(&MinuteFormat::Epoch(*units_per_minute), bucket, offset) == Some(0)
+    });
     by_pattern.or(epoch.map(|(name, _)| format!("{{minutes: {name}}}")))
 }
 
@@ -192,7 +236,8 @@ mod tests {
     use crate::cassandra::preflight::Outcome;
     use crate::config::{Config, SourceConfig};
 
-    /// The outcome for rows of 2026-01-02T03:04:05Z.
+    /// Checks `rows` against two partitions and the YAML setting `buckets`, where `{}` is the default of UTC minutes. Each
+    /// row is a partition and a bucket name, written at 2026-01-02T03:04:05Z. Returns "ok", "warning", or an error's fix.
     fn judged(buckets: &str, rows: &[(i64, &str)]) -> String {
         let text = format!(
             "source: {{cassandra: {{contact_points: a, keyspace: k, group: g, topics: t, partitions: 2, buckets: {buckets}}}}}"
@@ -220,9 +265,12 @@ mod tests {
 
     #[test]
     fn the_suggested_scheme_fits_the_rows() {
+        // These name the rows' minute at UTC+05:30, at UTC-05:00, in epoch milliseconds and in epoch minutes.
         for bucket in ["2026-01-02T08:34", "202601012204", "1767323040000", "29455384"] {
             let fix = judged("{}", &[(0, bucket)]);
-            assert_eq!(judged(fix.split('`').nth(3).unwrap(), &[(0, bucket)]), "ok", "{fix}");
+            // The suggested setting is the fix's second text in backticks.
+            let suggested = fix.split('`').nth(3).unwrap();
+            assert_eq!(judged(suggested, &[(0, bucket)]), "ok", "{fix}");
         }
     }
 

@@ -1,4 +1,10 @@
-//! Everyone who may still need a topic's rows: the registered relays, and other groups in the lock table.
+//! Finds out whether any consumer still needs the rows of a minute, before retention deletes them.
+//!
+//! A consumer *group* is either registered pgoutbox relays, one per shard, or another application, which is known only by
+//! the offsets that it commits to the *lock table*. An *offset* is the time-based UUID that orders a partition's rows.
+//!
+//! A relay reads up to its *cursor*, and records the settled rows in its *sent log*. A row that appears behind the cursor
+//! is *late*. The relay finds such rows in *sweeps*, which compare past minutes with the sent log.
 
 use std::collections::BTreeMap;
 
@@ -17,46 +23,59 @@ use crate::config::Shard;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Rows of one minute that must stay.
+/// The reason why the rows of one minute cannot be deleted yet.
 #[derive(Debug)]
 pub struct Held {
+    /// Who needs the rows, as a phrase that completes "held back by".
     pub by: String,
+    /// How many rows they need.
     pub rows: u64,
     pub fix: String,
 }
 
+/// All consumers of one topic, each with the number of rows that it still needs.
 pub(super) struct Consumers {
     topic: String,
     relays: Vec<RelayNeeds>,
-    /// By group.
+    /// The groups of other applications, by name.
     others: BTreeMap<String, OtherNeeds>,
     locks: LockTable,
 }
 
+/// The progress of one relay, and the rows that it still needs, counted by reason.
 struct RelayNeeds {
     group: String,
     shard: Shard,
+    /// Where the group began to read. It never needs the rows up to a partition's `floor`.
     start: Start,
+    /// The relay's partition of the state table, in which sweep requests are stored.
     state: StatePartition,
     sent: SentLog,
     cursor: Cursor,
+    /// The position up to which all sweeps are complete.
     swept: Cursor,
-    /// Where an open resend starts.
+    /// The position at which the relay's unfinished resend starts, if it has one.
     resend: Option<Cursor>,
+    /// Rows in a minute that the cursor has not left yet.
     unread: u64,
+    /// Rows behind the cursor that are missing from the sent log.
     late: u64,
+    /// Rows in a minute that still awaits a sweep.
     unswept: u64,
+    /// Rows that the unfinished resend may read.
     resent: u64,
 }
 
+/// The progress of another application's group, and the number of rows that it has not read.
 #[derive(Default)]
 struct OtherNeeds {
-    /// By partition.
+    /// The committed offset by partition, or `None` if the group has not committed one.
     offsets: BTreeMap<u32, Option<Offset>>,
     unread: u64,
 }
 
 impl Consumers {
+    /// Reads the progress of every consumer of `topic`. All counts start at zero.
     pub(super) async fn read(
         Connected { outbox, registry, .. }: &Connected,
         topic: &str,
@@ -64,9 +83,9 @@ impl Consumers {
         let mut relays = Vec::new();
         let config = &outbox.config;
         for group in registry.groups().await? {
-            // The configured group needs a topic that it has yet to register.
-            let unregistered = (group.name == config.group).then(Start::default);
-            let Some(start) = group.topics.get(topic).cloned().or(unregistered) else { continue };
+            // If our own group has not registered the topic yet, it needs all of its rows.
+            let default_start = (group.name == config.group).then(Start::default);
+            let Some(start) = group.topics.get(topic).cloned().or(default_start) else { continue };
             for (index, state) in (0..).zip(registry.relays(&group)) {
                 let progress =
                     LeaseRow::read(&state).await?.map(|row| row.progress).unwrap_or_default();
@@ -87,6 +106,7 @@ impl Consumers {
                 });
             }
         }
+
         let locks = LockTable::new(outbox);
         let mut others = BTreeMap::<_, OtherNeeds>::new();
         for lock in locks.all().await? {
@@ -106,63 +126,92 @@ impl Consumers {
             chunk.rows.iter().filter(|row| is_needed(row.id)).count() as u64
         };
         for relay in &mut self.relays {
-            let is_owed = |id: RowId| {
+            let must_deliver = |id: RowId| {
                 relay.shard.has(id.partition) && id.offset > relay.start.floor(id.partition)
             };
-            // A row can be recorded before the cursor has passed it, and is then read again after a crash.
+            // The sent log counts only once the cursor has left the minute. Until then, even a logged row is read again
+            // after a crash.
             if relay.cursor.minute <= chunk.minute {
-                relay.unread += count(&is_owed);
+                relay.unread += count(&must_deliver);
             } else {
-                relay.late += relay.sent.missing(&self.topic, chunk, is_owed).await?.len() as u64;
+                relay.late +=
+                    relay.sent.missing(&self.topic, chunk, must_deliver).await?.len() as u64;
             }
-            // A late row must find the later rows of its key.
-            relay.unswept += count(&|id| relay.swept.minute <= chunk.minute && is_owed(id));
-            relay.resent +=
-                count(&|_| relay.resend.is_some_and(|from| from.minute <= chunk.minute));
+            // A sweep that finds a late row also resends the later rows of its key, so those must still exist.
+            if relay.swept.minute <= chunk.minute {
+                relay.unswept += count(&must_deliver);
+            }
+            if relay.resend.is_some_and(|from| from.minute <= chunk.minute) {
+                relay.resent += chunk.rows.len() as u64;
+            }
         }
-        for other in self.others.values_mut() {
-            other.unread +=
-                count(&|id| other.offsets.get(&id.partition).copied().flatten() < Some(id.offset));
+
+        for group in self.others.values_mut() {
+            let is_unread = |id: RowId| {
+                let committed = group.offsets.get(&id.partition).copied().flatten();
+                committed.is_none_or(|committed| committed < id.offset)
+            };
+            let unread = count(&is_unread);
+            group.unread += unread;
         }
         Ok(())
     }
 
-    /// The first consumer that needs a row.
+    /// Describes the first consumer that needs any of the counted rows. Returns `None` if they can all be deleted.
     pub(super) fn held(&self) -> Option<Held> {
-        let held =
+        let hold_if_any =
             |rows: u64, by: String, fix: String| (rows > 0).then_some(Held { by, rows, fix });
-        let of_relay = |RelayNeeds { group, unread, late, unswept, resent, .. }: &RelayNeeds| {
-            let run = "run its relays, or drop the group with its own configuration";
-            held(*unread, format!("group `{group}`, which has not read them"), run.to_owned())
-                .or(held(
-                    *late,
-                    format!("group `{group}`, whose sweeps have missed them"),
-                    "its relay sweeps again after each cleaning; then clean again".to_owned(),
-                ))
-                .or(held(
-                    *unswept,
-                    format!("group `{group}`, whose last sweep is pending"),
-                    "keep its relays running".to_owned(),
-                ))
-                .or(held(
-                    *resent,
-                    format!("a resend of group `{group}`"),
-                    "wait for it to end".to_owned(),
-                ))
+        let relay_hold = |RelayNeeds {
+                              group,
+                              unread,
+                              late,
+                              unswept,
+                              resent: awaiting_resend,
+                              ..
+                          }: &RelayNeeds| {
+            let run_fix = "run its relays, or drop the group with its own configuration";
+            hold_if_any(
+                *unread,
+                format!("group `{group}`, which has not read them"),
+                run_fix.to_owned(),
+            )
+            .or(hold_if_any(
+                *late,
+                format!("group `{group}`, whose sweeps have missed them"),
+                "its relay sweeps again after each cleaning; then clean again".to_owned(),
+            ))
+            .or(hold_if_any(
+                *unswept,
+                format!("group `{group}`, whose last sweep is pending"),
+                "keep its relays running".to_owned(),
+            ))
+            .or(hold_if_any(
+                *awaiting_resend,
+                format!("a resend of group `{group}`"),
+                "wait for it to end".to_owned(),
+            ))
         };
-        let of_other = |(group, OtherNeeds { offsets, unread }): (&String, &OtherNeeds)| {
+
+        let external_hold = |(group, OtherNeeds { offsets, unread }): (&String, &OtherNeeds)| {
             let delete = self.locks.delete_statement(
                 group,
                 &self.topic,
                 &offsets.keys().copied().collect::<Vec<_>>(),
             );
             let by = format!("group `{group}` in `{}`, which has not read them", self.locks.name);
-            held(*unread, by, format!("run its consumers; if it is no longer needed: `{delete}`"))
+            hold_if_any(
+                *unread,
+                by,
+                format!("run its consumers; if it is no longer needed: `{delete}`"),
+            )
         };
-        self.relays.iter().find_map(of_relay).or_else(|| self.others.iter().find_map(of_other))
+        self.relays
+            .iter()
+            .find_map(relay_hold)
+            .or_else(|| self.others.iter().find_map(external_hold))
     }
 
-    /// Asks the relays that have missed a row to search the period.
+    /// Asks each relay that has late rows to sweep the period between `from` and `to`.
     pub(super) async fn request_sweeps(&self, from: Cursor, to: Cursor) -> Result<(), Failure> {
         for relay in self.relays.iter().filter(|relay| relay.late > 0) {
             SweepRequest { asked_at: Timestamp::now(), from, to }
@@ -172,7 +221,7 @@ impl Consumers {
         Ok(())
     }
 
-    /// Deletes the sent records of a minute.
+    /// Deletes a minute from the sent log of every relay.
     pub(super) async fn forget(&self, minute: i64) -> Result<(), Failure> {
         for relay in &self.relays {
             relay.sent.delete(&self.topic, minute).await?;

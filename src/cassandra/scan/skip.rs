@@ -1,7 +1,12 @@
-//! Moves a scan over empty minutes.
+//! Moves a scan of the Cassandra outbox past the minutes that have no rows.
 //!
-//! Probing costs a read per minute and partition, and a listing one per bucket in the table. Either can be far cheaper, so
-//! over a long period they race.
+//! A *bucket* is one Cassandra partition of the table. It holds one minute of a topic's partition, or belongs to a fixed
+//! *pool* that is used for all minutes. There are two ways to find the next minute with rows:
+//!
+//! - A *probe* asks one bucket for a single row. Probing costs a read per minute and partition.
+//! - A *listing* finds all buckets, and gives an *inventory* of the minutes with rows. It costs a read per existing bucket.
+//!
+//! Either can be far cheaper, so over a long period the listing runs in the background while probing continues.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,28 +26,32 @@ use crate::cassandra::outbox::Projection;
 use crate::config::Buckets;
 use crate::primitives::failure::Failure;
 
-/// The most probes of one step.
+/// The maximum number of probes in one step, unless a single minute needs more.
 const STEP_PROBES: usize = 512;
-/// A period that needs more probes starts a listing.
+/// A listing is started if the period would need more probes than this.
 const MANY_PROBES: u64 = 10_000;
-/// A period that needs more is not probed without a listing.
+/// If the period would need more probes than this, probing pauses until the listing is complete.
 const MAX_PROBES: u64 = 1_000_000;
-/// How long one step waits for the listing. Other topics have their turn in between.
+/// How long one step waits for the listing. It is short, because other topics are read between the steps.
 const WAIT: Duration = Duration::from_millis(20);
+/// The stride is divided by this when a probe is aborted or times out.
+const STRIDE_SHRINK_FACTOR: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Skipper {
-    /// How many minutes the next step probes; zero unless the last ones were empty.
+    /// How many minutes the next step probes. It doubles while they are empty. At zero, the scan reads instead of skipping.
     pub(super) stride: usize,
-    /// An earlier listing is not used.
+    /// A cached inventory is used only if its listing began at this time or later. `None` accepts any.
     pub(super) listed_since: Option<Instant>,
     inventory: Option<Arc<Inventory>>,
+    /// The background task of the listing, while one is running.
     listing: JoinSet<Result<Arc<Inventory>, Failure>>,
     splitter: ReadSplitter,
 }
 
 impl Skipper {
-    /// Returns a minute before which the non-empty `period` has no rows.
+    /// Probes the first minutes of `period`, which must not be an empty range, and returns the minute at which the scan
+    /// continues. No earlier minute of the period has rows. Each partition has the offset up to which its rows are ignored.
     pub(super) async fn step(
         &mut self,
         reader: &MergeReader,
@@ -52,75 +61,83 @@ impl Skipper {
         let is_pool = matches!(reader.outbox.config.buckets, Buckets::Pool(_));
         let (minutes, end) = if is_pool {
             // One probe of a pool's bucket covers any period.
-            (
-                vec![period.start],
-                period.end.min(period.start.saturating_add_unsigned(self.stride as u64)),
-            )
+            let stride_end = period.start.saturating_add_unsigned(self.stride as u64);
+            (vec![period.start], period.end.min(stride_end))
         } else {
             self.candidates(reader, partitions.len().max(1), period.clone()).await?
         };
+
         let outbox = &reader.outbox;
-        let mut probed = Vec::new();
+        let mut probed_minutes = Vec::new();
         let mut queries = Vec::new();
+        let row_limit = 1;
         for minute in minutes {
-            for it in ranges(outbox, partitions, minute, end) {
+            for range in ranges(outbox, partitions, minute, end) {
                 queries.push(outbox.select(
                     Projection::Offsets,
                     &reader.topic,
-                    &it.bucket,
-                    (it.after, it.until),
-                    1,
+                    &range.bucket,
+                    (range.after, range.until),
+                    row_limit,
                 ));
-                probed.push(minute);
+                probed_minutes.push(minute);
             }
         }
         let results = match outbox.client.run_all(&outbox.name, &queries, reader.consistency).await
         {
-            // At a stride of zero, the reader takes over and splits the minute.
+            // Retry with fewer minutes. Once the stride is zero, the scan's reader takes over and splits the minute.
             Err(failure) if self.splitter.may_split(&failure) => {
-                self.stride /= 8;
-                return Ok(probed.first().copied().unwrap_or(period.start));
+                self.stride /= STRIDE_SHRINK_FACTOR;
+                return Ok(probed_minutes.first().copied().unwrap_or(period.start));
             }
             results => results?,
         };
-        let found = probed.into_iter().zip(results).filter_map(|(minute, result)| {
-            let offset = result.rows.first()?.offset(0).filter(|_| is_pool);
-            Some(offset.map_or(minute, |offset| minute_of(offset.time())))
-        });
-        let found = found.min();
-        self.stride = if found.is_some() { 0 } else { self.stride.saturating_mul(2) };
+
+        let minutes_with_rows =
+            probed_minutes.into_iter().zip(results).filter_map(|(minute, result)| {
+                let row = result.rows.first()?;
+                // A probe of a pool spans several minutes, so take the minute from the row's time-based UUID.
+                if is_pool && let Some(offset) = row.offset(0) {
+                    return Some(minute_of(offset.time()));
+                }
+                Some(minute)
+            });
+        let first_with_rows = minutes_with_rows.min();
+        self.stride = if first_with_rows.is_some() { 0 } else { self.stride.saturating_mul(2) };
         self.splitter = ReadSplitter::default();
-        Ok(found.unwrap_or(end))
+        Ok(first_with_rows.unwrap_or(end))
     }
 
-    /// The minute buckets to probe next, and the minute to continue at if they are empty.
+    /// Returns the minutes to probe next, and the minute at which to continue if they are all empty.
     async fn candidates(
         &mut self,
         reader: &MergeReader,
-        partitions: usize,
+        partition_count: usize,
         period: Range<i64>,
     ) -> Result<(Vec<i64>, i64), Failure> {
-        let longest = (STEP_PROBES / partitions).max(1);
+        let max_stride = (STEP_PROBES / partition_count).max(1);
         let end = period.end;
-        let probes = end.abs_diff(period.start).saturating_mul(partitions as u64);
-        self.stride = self.stride.min(longest);
-        let shared = || {
-            reader
-                .outbox
-                .inventory
-                .try_lock()
-                .ok()?
-                .clone()
-                .filter(|it| Some(it.listed_at) >= self.listed_since)
-        };
-        self.inventory = self.inventory.take().or_else(shared);
-        if self.inventory.is_none() && probes > MANY_PROBES && self.stride == longest {
+        let probes = end.abs_diff(period.start).saturating_mul(partition_count as u64);
+        self.stride = self.stride.min(max_stride);
+
+        // Adopt the inventory that all scans share, unless it is too old or a listing holds its lock.
+        if self.inventory.is_none()
+            && let Ok(cache) = reader.outbox.inventory.try_lock()
+            && let Some(cached) = cache.as_ref()
+            && self.listed_since.is_none_or(|since| cached.listed_at >= since)
+        {
+            self.inventory = Some(Arc::clone(cached));
+        }
+        if self.inventory.is_none() && probes > MANY_PROBES && self.stride == max_stride {
             match self.poll_listing(reader).await {
+                // The listing is still running, and the period is too long to probe without it.
                 Ok(None) if probes > MAX_PROBES => return Ok((Vec::new(), period.start)),
                 Err(failure) if probes <= MAX_PROBES => debug!(%failure, "cannot list the buckets"),
                 listed => self.inventory = listed?,
             }
         }
+
+        // Take one minute more than is probed, to learn where to continue.
         let mut minutes: Vec<_> = match &self.inventory {
             Some(inventory) => {
                 inventory.candidates(&reader.topic, period).take(self.stride + 1).collect()
@@ -132,6 +149,7 @@ impl Skipper {
         Ok((minutes, next))
     }
 
+    /// Starts a listing unless one is running, and waits briefly for it. Returns `None` if it has not finished.
     async fn poll_listing(
         &mut self,
         reader: &MergeReader,
@@ -142,8 +160,8 @@ impl Skipper {
         let Ok(Some(joined)) = timeout(WAIT, self.listing.join_next()).await else {
             return Ok(None);
         };
-        joined
-            .map_err(|error| Failure::transient("listing the buckets failed").cause(error))?
-            .map(Some)
+        let listed = joined
+            .map_err(|error| Failure::transient("listing the buckets failed").cause(error))?;
+        listed.map(Some)
     }
 }
