@@ -27,7 +27,6 @@ use crate::postgres::store::receipts::{
     Findings, ReceiptSource, UnaccountedRow, WantedReceipt, latest_receipts,
 };
 use crate::postgres::store::{View, parked};
-use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
