@@ -1,19 +1,25 @@
-//! Progress per table (docs/internals/design.md). A scenario that names a fault must fail once that fault disables its rule.
+//! Tests the stored progress per table, whose rules are in docs/internals/design.md under "Stored state".
+//!
+//! Most tests are *scenarios*: functions that take a fixture, and return an `Err` if the relay violates a guarantee.
+//! A scenario may name a *fault*, which is a sabotage that disables the rule under test.
 
-/// Registers each `async fn(Scene) -> Verdict` as a test, and as a second one with its fault.
+use self::scene::run as run_scenario;
+
+/// Registers each `async fn(Fixture) -> ScenarioResult` as a test named `holds`. With `unless "fault"`, it adds a second
+/// test, which enables that sabotage and requires the scenario to fail.
 macro_rules! scenarios {
     ($($name:ident $(unless $fault:literal)?),* $(,)?) => {$(
         mod $name {
-            use $crate::postgres::progress::scene::run;
+            use $crate::postgres::progress::run_scenario;
 
             #[tokio::test(flavor = "multi_thread")]
             async fn holds() {
-                run(stringify!($name), None, super::$name).await;
+                run_scenario(stringify!($name), None, super::$name).await;
             }
 
             $(#[tokio::test(flavor = "multi_thread")]
             async fn fails_if_sabotaged() {
-                run(stringify!($name), Some($fault), super::$name).await;
+                run_scenario(stringify!($name), Some($fault), super::$name).await;
             })?
         }
     )*};

@@ -1,4 +1,6 @@
-//! Triggers that wake a relay which would look for new rows only once an hour.
+//! Tests the triggers of `init --notify`, which wake a polling relay when a row is inserted.
+//!
+//! The poll interval is one hour, so a regular poll cannot make these tests pass.
 
 use super::PolledOutbox;
 use crate::support::{Database, PrivatePooler, Reader, Relay, Server, Settings, wait_until};
@@ -9,14 +11,15 @@ on_postgres!(
     a_parked_event_does_not_wait_for_the_next_look,
 );
 
-/// An idle relay that looks once an hour, and its database's administrator.
-async fn notified(server: Server, hint: &str) -> PolledOutbox {
-    let mut outbox = PolledOutbox::create(server, hint).await;
+/// Creates an outbox with a NOTIFY trigger and a poll interval of one hour.
+async fn notified(server: Server, name_hint: &str) -> PolledOutbox {
+    let mut outbox = PolledOutbox::create(server, name_hint).await;
     outbox.settings = outbox.settings.with("source.postgres.poll_interval", "1h");
     init(&outbox.database, &outbox.settings);
     outbox
 }
 
+/// Runs `pgoutbox init --notify` as the administrator, and returns its output.
 fn init(database: &Database, settings: &Settings) -> String {
     let arguments = ["--url", &database.admin_url(), "--notify"];
     let output = Relay::command(settings, "init", &arguments);
@@ -24,12 +27,14 @@ fn init(database: &Database, settings: &Settings) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Runs `pgoutbox drop --force` as the administrator, and returns its output.
 fn dropped(database: &Database, settings: &Settings) -> String {
     let output = Relay::command(settings, "drop", &["--url", &database.admin_url(), "--force"]);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// The end of a query that selects the SQL sessions in which the relay, named `orders`, listens for notifications.
 const LISTENERS: &str = "FROM pg_stat_activity WHERE datname = current_database()
                          AND application_name = 'pgoutbox:orders listener' AND query LIKE '%LISTEN%' AND state = 'idle'";
 
@@ -41,8 +46,8 @@ async fn wait_listening(database: &Database) {
     .await;
 }
 
-/// A partitioned table whose name needs quotes, a writer with no right but to insert, two relays, and a connection that is
-/// lost.
+/// The triggers work for a partitioned table whose name needs quoting, for a writer that has only the INSERT privilege,
+/// with two relays on the same tables, and after the listening connection is lost.
 async fn a_relay_is_woken_by_whoever_writes(server: Server) {
     let mut outbox = PolledOutbox::create(server, "woken").await;
     let name = outbox.database.name().to_owned();
@@ -62,14 +67,16 @@ async fn a_relay_is_woken_by_whoever_writes(server: Server) {
         .settings
         .with("source.postgres.poll_interval", "1h")
         .with("source.postgres.tables", tables);
+
+    // Each relay gets its own trigger on each of the two tables, and a repeated `init` creates none.
     let database = &outbox.database;
-    let other = outbox.settings.clone().with("source.postgres.slot", format!("{name}_other"));
-    for settings in [&outbox.settings, &other] {
-        let said = init(database, settings);
-        assert_eq!(said.matches("created  trigger pgoutbox_it_woken").count(), 2, "{said}");
+    let other_relay = outbox.settings.clone().with("source.postgres.slot", format!("{name}_other"));
+    for settings in [&outbox.settings, &other_relay] {
+        let output = init(database, settings);
+        assert_eq!(output.matches("created  trigger pgoutbox_it_woken").count(), 2, "{output}");
     }
-    let said = init(database, &outbox.settings);
-    assert_eq!(said.matches("exists   trigger").count(), 2, "{said}");
+    let output = init(database, &outbox.settings);
+    assert_eq!(output.matches("exists   trigger").count(), 2, "{output}");
 
     let relay = Relay::streaming(&outbox.settings).await;
     wait_listening(database).await;
@@ -83,7 +90,8 @@ async fn a_relay_is_woken_by_whoever_writes(server: Server) {
         writer.run(insert).await;
         reader.read_count(count);
     }
-    // Its connection is lost, and comes back.
+
+    // The relay misses no row while its listening connection is down, and then listens again.
     database.sql().run(&format!("SELECT pg_terminate_backend(pid) {LISTENERS}")).await;
     writer.run(insert).await;
     reader.read_count(6);
@@ -95,12 +103,17 @@ async fn a_relay_is_woken_by_whoever_writes(server: Server) {
     assert_eq!(reader.read_to_end().len(), 10, "nothing is sent twice");
     drop(relay);
 
-    let left = "SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'pgoutbox%'";
-    let said = dropped(database, &outbox.settings);
-    assert_eq!(said.matches("dropped  trigger").count(), 2, "{said}");
-    assert_eq!(database.sql().value(left).await.as_deref(), Some("2"), "the other relay's");
-    dropped(database, &other);
-    assert_eq!(database.sql().value(left).await.as_deref(), Some("0"));
+    // `drop` removes only the relay's own triggers. The last relay also removes the schema, and inserts still work.
+    let count_triggers = "SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'pgoutbox%'";
+    let output = dropped(database, &outbox.settings);
+    assert_eq!(output.matches("dropped  trigger").count(), 2, "{output}");
+    assert_eq!(
+        database.sql().value(count_triggers).await.as_deref(),
+        Some("2"),
+        "the other relay's"
+    );
+    dropped(database, &other_relay);
+    assert_eq!(database.sql().value(count_triggers).await.as_deref(), Some("0"));
     let schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = 'pgoutbox'";
     assert_eq!(database.sql().value(schemas).await.as_deref(), Some("0"));
     writer.run(insert).await;
@@ -108,7 +121,7 @@ async fn a_relay_is_woken_by_whoever_writes(server: Server) {
     database.sql().run(&format!("DROP OWNED BY {name}_writer; DROP ROLE {name}_writer")).await;
 }
 
-/// It says so, and looks for new rows often.
+/// A pooler does not forward notifications. The relay logs that and polls frequently instead, and `check` reports it.
 async fn a_pooler_keeps_nothing_but_the_wakeup(server: Server) {
     let outbox = notified(server, "deaf").await;
     let pooler = PrivatePooler::start(&outbox.database).await;
@@ -121,6 +134,7 @@ async fn a_pooler_keeps_nothing_but_the_wakeup(server: Server) {
         outbox.database.insert("order", "a", n).await;
         reader.read_count(usize::try_from(n).unwrap());
     }
+
     let listening = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%' AND datname = current_database()";
     assert_eq!(outbox.database.sql().value(listening).await.as_deref(), Some("0"));
     let checked = Relay::command(&settings, "check", &[]);
@@ -131,17 +145,21 @@ async fn a_pooler_keeps_nothing_but_the_wakeup(server: Server) {
     assert!(checked.contains("wakes the relay for new rows"), "{checked}");
 }
 
-/// Nor does what follows it, or the position.
+/// Neither the retry of a parked event, nor the next event of its key, nor the stored position waits for a regular poll.
 async fn a_parked_event_does_not_wait_for_the_next_look(server: Server) {
     let outbox = notified(server, "wokenpark").await;
     let database = &outbox.database;
     let topics = &outbox.topics;
+    // This setting makes the topic reject every record as too old.
+    // The topic has one partition and one replica.
     topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "0")]).await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     wait_listening(database).await;
     database.insert("order", "a", 1).await;
     database.wait_parked([1]).await;
     outbox.wait_settled().await;
+
+    // Resetting the topic's configuration ends the rejections.
     topics.configure("order", &[]).await;
     relay.wait_status("nothing to be parked", |status| status["parked"]["events"] == 0).await;
     database.insert("order", "a", 2).await;

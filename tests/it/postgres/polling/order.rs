@@ -1,4 +1,4 @@
-//! The order of events that several writers insert for one aggregate.
+//! Tests the order in which polling and streaming deliver the events that concurrent writers insert for one aggregate.
 
 use super::PolledOutbox;
 use crate::support::{
@@ -7,18 +7,19 @@ use crate::support::{
 
 quick!(order_is_exact_where_writers_lock);
 
-/// Two writers each time, of whom the first to insert is the last to commit unless both lock what the event is about. The
-/// table has the order in which they inserted, and the WAL the one in which they committed.
+/// Polling delivers events in insert order, and streaming in commit order. The two agree if the writers lock the aggregate.
+///
+/// Three pairs of writers insert the events 1 to 6. The first pair takes no lock, so event 2 commits before event 1.
 async fn order_is_exact_where_writers_lock(server: Server) {
     let outbox = PolledOutbox::create(server, "pollorder").await;
     let database = &outbox.database;
     let name = outbox.database.name();
     let topics = Topics::new(&kafka_brokers(), "walorder");
-    let by_wal =
+    let wal_settings =
         Settings::new(database, &topics).with("source.postgres.slot", format!("{name}_wal"));
     let orders = "CREATE TABLE orders AS SELECT 'a' AS id, 1 AS version";
     database.sql().run(&format!("ALTER ROLE {name} REPLICATION; {orders}")).await;
-    Relay::init(&by_wal, &database.admin_url());
+    Relay::init(&wal_settings, &database.admin_url());
 
     let locks = [
         "",
@@ -29,21 +30,21 @@ async fn order_is_exact_where_writers_lock(server: Server) {
         let first = database.connect().await;
         let second = database.connect().await;
         first.run(&format!("BEGIN; {lock}; {}", insert(n))).await;
-        let other = format!("BEGIN; {lock}; {}; COMMIT", insert(n + 1));
-        let other = tokio::spawn(async move { second.run(&other).await });
-        let waits = "SELECT FROM pg_stat_activity
+        let second_sql = format!("BEGIN; {lock}; {}; COMMIT", insert(n + 1));
+        let second_writer = tokio::spawn(async move { second.run(&second_sql).await });
+        let lock_waiters = "SELECT FROM pg_stat_activity
                      WHERE datname = current_database() AND wait_event_type = 'Lock'";
         wait_until("the other one to commit, or to wait", async || {
-            let waits = !database.sql().rows(waits).await.is_empty();
-            (waits || other.is_finished()).then_some(())
+            let is_waiting = !database.sql().rows(lock_waiters).await.is_empty();
+            (is_waiting || second_writer.is_finished()).then_some(())
         })
         .await;
-        assert_eq!(other.is_finished(), lock.is_empty(), "{lock}");
+        assert_eq!(second_writer.is_finished(), lock.is_empty(), "{lock}");
         first.run("COMMIT").await;
-        other.await.unwrap();
+        second_writer.await.unwrap();
     }
 
-    let _relays = [Relay::start(&outbox.settings), Relay::start(&by_wal)];
+    let _relays = [Relay::start(&outbox.settings), Relay::start(&wal_settings)];
     for (topics, order) in [(&outbox.topics, [1, 2, 3, 4, 5, 6]), (&topics, [2, 1, 3, 4, 5, 6])] {
         let mut reader = Reader::new(topics);
         reader.read_count(6);

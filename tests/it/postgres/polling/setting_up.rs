@@ -1,4 +1,4 @@
-//! What `init` prints and asks for a relay that polls.
+//! Tests the SQL that `pgoutbox init` prints for a polling relay, and its prompt about existing rows.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -16,7 +16,7 @@ fn settings(database: &Database, topics: &Topics) -> Settings {
     Settings::new(database, topics).with("source.postgres.mode", "table")
 }
 
-/// As psql runs it, once or twice.
+/// The script of `init --print` sets up a working relay when psql runs it, and can be run twice.
 async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
     let database = Database::create(server, "pollprint").await;
     let topics = Topics::new(&kafka_brokers(), "pollprint");
@@ -30,12 +30,15 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
         psql.args(["-X", "-v", "ON_ERROR_STOP=1", "-d", &database.admin_url(), "-f"]);
         run_to_end(psql.arg(script.path()));
     }
+
     let checked = Relay::command(&settings, "check", &[]);
-    let said = String::from_utf8_lossy(&checked.stdout).into_owned();
-    assert!(checked.status.success() && !said.contains("has no index"), "{said}");
-    assert!(said.contains("wakes the relay"), "{said}");
+    let output = String::from_utf8_lossy(&checked.stdout).into_owned();
+    assert!(checked.status.success() && !output.contains("has no index"), "{output}");
+    assert!(output.contains("wakes the relay"), "{output}");
+
     let _relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&topics);
+    // The poll interval is one hour, so these events arrive only if the script's trigger wakes the relay.
     for n in 1..=3 {
         database
             .sql()
@@ -45,9 +48,10 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
     }
 }
 
-/// Only `y` sends them.
+/// The two existing rows are sent only if the operator answers yes. An invalid answer repeats the question.
+/// A third row, inserted after `init`, is always sent.
 async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Server) {
-    for (answer, sent) in [("n", 1), ("perhaps\nYes", 3)] {
+    for (answer, expected_records) in [("n", 1), ("perhaps\nYes", 3)] {
         let database = Database::create(server, "pollask").await;
         let topics = Topics::new(&kafka_brokers(), "pollask");
         database.create_outbox().await;
@@ -61,6 +65,7 @@ async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Ser
         for n in 1..=2 {
             database.insert("order", "a", n).await;
         }
+
         let settings = settings(&database, &topics);
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), settings.text()).unwrap();
@@ -70,7 +75,7 @@ async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Ser
             file.path().display(),
             database.admin_url()
         );
-        // util-linux's `script` gives it a terminal.
+        // util-linux's `script` runs the command on a pseudo-terminal.
         let terminal = Command::new("script")
             .args(["-qec", &command, "/dev/null"])
             .stdin(Stdio::piped())
@@ -78,14 +83,15 @@ async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Ser
             .spawn()
             .unwrap();
         writeln!(terminal.stdin.as_ref().unwrap(), "{answer}").unwrap();
-        let ended = terminal.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stdout).into_owned();
-        assert!(ended.status.success(), "{said}");
-        assert!(said.contains("2 rows of public.outbox, written before this relay"), "{said}");
+        let init = terminal.wait_with_output().unwrap();
+        let output = String::from_utf8_lossy(&init.stdout).into_owned();
+        assert!(init.status.success(), "{output}");
+        assert!(output.contains("2 rows of public.outbox, written before this relay"), "{output}");
+
         let _relay = Relay::streaming(&settings).await;
         database.insert("order", "a", 3).await;
         let mut reader = Reader::new(&topics);
-        reader.read_count(sent);
-        assert_eq!(reader.read_to_end().len(), sent, "{said}");
+        reader.read_count(expected_records);
+        assert_eq!(reader.read_to_end().len(), expected_records, "{output}");
     }
 }

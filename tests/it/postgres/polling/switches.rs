@@ -1,4 +1,6 @@
-//! From the WAL to the tables and back, by one setting.
+//! Tests that changing `source.postgres.mode` between `wal` (streaming) and `table` (polling) loses and reorders no event.
+//!
+//! A relay that switches to streaming keeps polling until it has created its slot. A switch to polling drops the slot.
 
 use rand::Rng;
 
@@ -19,45 +21,64 @@ on_postgres!(
     a_parked_event_outlives_every_switch,
 );
 
-/// A topic's setting.
+/// A topic configuration under which the broker rejects every record as too old.
 const REFUSES: [(&str, &str); 1] = [("message.timestamp.before.max.ms", "0")];
 
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES";
 
+/// How the relay reads the outbox.
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Wal,
+    Polling,
+}
+
+/// An outbox that is initialized for polling, and whose relay role may also replicate.
 struct Scene {
+    /// The database and topics, with the settings for polling.
     outbox: PolledOutbox,
     by_wal: Settings,
 }
 
 impl Scene {
-    async fn new(server: Server, hint: &str) -> Self {
-        Self::in_database(Database::create(server, hint).await, hint).await
+    async fn new(server: Server, name_hint: &str) -> Self {
+        Self::in_database(Database::create(server, name_hint).await, name_hint).await
     }
 
-    async fn in_database(database: Database, hint: &str) -> Self {
-        let outbox = PolledOutbox::create_in(database, hint).await;
+    async fn in_database(database: Database, name_hint: &str) -> Self {
+        let outbox = PolledOutbox::create_in(database, name_hint).await;
         let role = outbox.database.name();
         outbox.database.sql().run(&format!("ALTER ROLE {role} REPLICATION")).await;
         let by_wal = outbox.settings.clone().with("source.postgres.mode", "wal");
         Self { outbox, by_wal }
     }
 
-    fn start(&self, by_wal: bool) -> Relay {
-        Relay::start(if by_wal { &self.by_wal } else { &self.outbox.settings })
+    fn settings_for(&self, mode: Mode) -> &Settings {
+        match mode {
+            Mode::Wal => &self.by_wal,
+            Mode::Polling => &self.outbox.settings,
+        }
     }
 
-    /// Waits until the relay reads a slot, or there is none any more.
-    async fn has_gone_over(&self, relay: &mut Relay, to_wal: bool) {
+    fn start(&self, mode: Mode) -> Relay {
+        Relay::start(self.settings_for(mode))
+    }
+
+    /// Waits until the relay has switched to `mode`: it has caught up on its new slot, or has dropped its old one.
+    async fn has_gone_over(&self, relay: &mut Relay, mode: Mode) {
+        let to_wal = mode == Mode::Wal;
+        // A healthy relay reports this state in both modes.
         relay.wait_state("streaming").await;
         wait_until("the slot to come or go", async || {
-            let is_read = self.outbox.database.walsender().await.is_some();
-            let is_there = self.outbox.database.confirmed().await.is_some();
-            (is_read == to_wal && is_there == to_wal).then_some(())
+            let is_slot_active = self.outbox.database.walsender().await.is_some();
+            let slot_exists = self.outbox.database.confirmed().await.is_some();
+            (is_slot_active == to_wal && slot_exists == to_wal).then_some(())
         })
         .await;
         if to_wal {
             // The stream must also pass the rows that the backfill has sent.
             let database = &self.outbox.database;
+            // The backfill is done when no table is pinned. The state row keeps its tables in the column `resend`.
             let done = "SELECT slot FROM pgoutbox.relay WHERE slot LIKE '%/state' AND NOT resend @? '$.tables.*.pin'";
             wait_until("the backfill", async || database.sql().value(done).await).await;
             database.wait_confirmed(database.wal_end().await).await;
@@ -66,92 +87,101 @@ impl Scene {
     }
 }
 
-/// No gap, and each key in its order, whichever way and however often.
+/// The relay is restarted in the other mode after every 100 events, which must cause only a few duplicates.
 async fn both_ways_under_load(server: Server) {
-    let scene = Scene::new(server, "switch").await;
-    let load = Workload::endless().start(&scene.outbox.database).await;
-    let mut reader = Reader::new(&scene.outbox.topics);
+    let fixture = Scene::new(server, "switch").await;
+    let load = Workload::endless().start(&fixture.outbox.database).await;
+    let mut reader = Reader::new(&fixture.outbox.topics);
     for turn in 0..sized(5, 21) {
-        let to_wal = turn % 2 == 1;
-        let mut relay = scene.start(to_wal);
-        scene.has_gone_over(&mut relay, to_wal).await;
+        let mode = if turn % 2 == 1 { Mode::Wal } else { Mode::Polling };
+        let mut relay = fixture.start(mode);
+        fixture.has_gone_over(&mut relay, mode).await;
         let seen = reader.read_to_end().len();
         reader.read_count(seen + 100);
         assert!(relay.terminate().await.success());
     }
+
     let history = load.stop().await;
-    let _relay = Relay::streaming(&scene.outbox.settings).await;
+    let _relay = Relay::streaming(&fixture.outbox.settings).await;
     let records = read_all(&history, &mut reader);
-    let copies = records.len() - history.len();
-    is_clean(judge_topics(&history, records, &scene.outbox.topics));
-    assert!(copies < 50, "{copies} copies of {} events", history.len());
+    let duplicates = records.len() - history.len();
+    is_clean(judge_topics(&history, records, &fixture.outbox.topics));
+    assert!(duplicates < 50, "{duplicates} copies of {} events", history.len());
 }
 
-/// The same by SIGHUP alone.
+/// One process switches its mode on each SIGHUP, while the application keeps writing.
 async fn both_ways_without_a_restart(server: Server) {
-    let scene = Scene::new(server, "switchhup").await;
-    let load = Workload::endless().start(&scene.outbox.database).await;
-    let mut reader = Reader::new(&scene.outbox.topics);
-    let mut relay = scene.start(false);
+    let fixture = Scene::new(server, "switchhup").await;
+    let load = Workload::endless().start(&fixture.outbox.database).await;
+    let mut reader = Reader::new(&fixture.outbox.topics);
+    let mut relay = fixture.start(Mode::Polling);
     for turn in 0..sized(4, 20) {
-        let to_wal = turn % 2 == 0;
+        let mode = if turn % 2 == 0 { Mode::Wal } else { Mode::Polling };
         let seen = reader.read_to_end().len();
         reader.read_count(seen + 50);
-        relay.reload(if to_wal { &scene.by_wal } else { &scene.outbox.settings });
-        scene.has_gone_over(&mut relay, to_wal).await;
+        relay.reload(fixture.settings_for(mode));
+        fixture.has_gone_over(&mut relay, mode).await;
     }
+
     let history = load.stop().await;
     let records = read_all(&history, &mut reader);
-    is_clean(judge_topics(&history, records, &scene.outbox.topics));
+    is_clean(judge_topics(&history, records, &fixture.outbox.topics));
     assert!(relay.terminate().await.success());
 }
 
-/// One topic refuses everything meanwhile, so that events are parked.
+/// One topic rejects every record until the last kill, so that the switches also involve parked events.
 async fn killed_on_the_way(server: Server) {
-    let scene = Scene::new(server, "switchkill").await;
-    scene.outbox.topics.create("payment", 3, 1, &REFUSES).await;
-    let load = Workload::endless().start(&scene.outbox.database).await;
-    let mut reader = Reader::new(&scene.outbox.topics);
+    let fixture = Scene::new(server, "switchkill").await;
+    // The topic has three partitions and one replica.
+    fixture.outbox.topics.create("payment", 3, 1, &REFUSES).await;
+    let load = Workload::endless().start(&fixture.outbox.database).await;
+    let mut reader = Reader::new(&fixture.outbox.topics);
     for turn in 0..sized(12, 60) {
-        let (moment, settings) = match turn % 4 {
-            0 | 1 => (rand::rng().random_range(0..WAY_TO_SLOT.len()), &scene.by_wal),
-            _ => (0, &scene.outbox.settings),
+        // Two runs in WAL mode alternate with two in polling mode. The former are killed after a random stage of creating
+        // the slot, and the latter after stage 0, which is the start of the process.
+        let (stage, settings) = match turn % 4 {
+            0 | 1 => (rand::rng().random_range(0..WAY_TO_SLOT.len()), &fixture.by_wal),
+            _ => (0, &fixture.outbox.settings),
         };
-        kill_at(moment, settings, &mut reader).await;
+        kill_at(stage, settings, &mut reader).await;
     }
-    scene.outbox.topics.configure("payment", &[]).await;
-    let mut relay = scene.start(true);
-    scene.has_gone_over(&mut relay, true).await;
+
+    fixture.outbox.topics.configure("payment", &[]).await;
+    let mut relay = fixture.start(Mode::Wal);
+    fixture.has_gone_over(&mut relay, Mode::Wal).await;
     let history = load.stop().await;
-    is_clean(judge_topics(&history, read_all(&history, &mut reader), &scene.outbox.topics));
+    is_clean(judge_topics(&history, read_all(&history, &mut reader), &fixture.outbox.topics));
 }
 
-/// A copy from the other source has another time: that of the commit, or of the row.
+/// Asserts that the checker found no violation, but allows a duplicate to differ from its original. A streamed record
+/// has the time of its commit, whereas a polled one has the time of its row.
 fn is_clean(report: Report) {
     Report { changed_duplicates: Vec::new(), ..report }.assert_clean();
 }
 
-/// A slot waits for every open transaction, and until it is there the tables are polled.
+/// Creating a slot waits for every open transaction. The relay must keep polling until the slot exists.
 async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
     // On the shared server, the open transaction would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "switchopen").await;
-    let scene = Scene::in_database(database, "switchopen").await;
-    let database = &scene.outbox.database;
+    let fixture = Scene::in_database(database, "switchopen").await;
+    let database = &fixture.outbox.database;
     let open = database.connect().await;
     open.run(&format!("BEGIN; {INSERT} ('order', 'z', 't', '{{\"n\": 0}}')")).await;
-    let mut relay = scene.start(true);
+
+    let mut relay = fixture.start(Mode::Wal);
     relay.wait_for_log(&["slot creation started"]).await;
-    let mut reader = Reader::new(&scene.outbox.topics);
+    let mut reader = Reader::new(&fixture.outbox.topics);
     for n in 1..=5 {
         database.insert("order", "a", n).await;
     }
     reader.read_count(5);
     relay.wait_for_log(&["slot creation is waiting for transaction"]).await;
-    // The slot's snapshot then ends with a transaction that is none.
+
+    // The newest transaction ID before the slot's snapshot then belongs to an aborted transaction.
     database.sql().run("BEGIN; SELECT pg_current_xact_id(); ROLLBACK").await;
     open.run("COMMIT").await;
-    scene.has_gone_over(&mut relay, true).await;
+    fixture.has_gone_over(&mut relay, Mode::Wal).await;
     database.insert("order", "a", 6).await;
     reader.read_count(7);
     assert!(relay.terminate().await.success());
@@ -159,96 +189,106 @@ async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
     assert_eq!(records.len(), 7, "nothing is sent twice: {:?}", first_texts(records));
 }
 
-/// Otherwise all of it would be sent again.
+/// The switch must mark the rows that were streamed, or the poller would send all of them again.
 async fn a_mark_is_set_for_what_the_wal_has_brought(server: Server) {
-    let scene = Scene::new(server, "switchmark").await;
-    let database = &scene.outbox.database;
+    let fixture = Scene::new(server, "switchmark").await;
+    let database = &fixture.outbox.database;
     database
         .sql()
         .run("ALTER TABLE outbox DROP COLUMN xid, ADD COLUMN processed_at timestamptz")
         .await;
-    Relay::init(&scene.outbox.settings, &database.admin_url());
-    let mut relay = scene.start(true);
-    scene.has_gone_over(&mut relay, true).await;
-    let mut reader = Reader::new(&scene.outbox.topics);
+    Relay::init(&fixture.outbox.settings, &database.admin_url());
+    let mut relay = fixture.start(Mode::Wal);
+    fixture.has_gone_over(&mut relay, Mode::Wal).await;
+
+    let mut reader = Reader::new(&fixture.outbox.topics);
     for n in 0..50 {
         database.insert("order", "a", n).await;
     }
     reader.read_count(50);
-    // The marker says so a moment later.
-    let published = "SELECT bool_and(pg_visible_in_snapshot(xmin::text::xid8, published_to))
+
+    // The stored progress, a snapshot in `published_to`, covers the rows shortly after their delivery.
+    let all_processed = "SELECT bool_and(pg_visible_in_snapshot(xmin::text::xid8, published_to))
                      FROM outbox, (SELECT published_to FROM pgoutbox.relay) AS relay";
     wait_until("all of it to be known as published", async || {
-        (database.sql().value(published).await.as_deref() == Some("t")).then_some(())
+        (database.sql().value(all_processed).await.as_deref() == Some("t")).then_some(())
     })
     .await;
     assert!(relay.terminate().await.success());
-    let mut relay = scene.start(false);
-    scene.has_gone_over(&mut relay, false).await;
+
+    let mut relay = fixture.start(Mode::Polling);
+    fixture.has_gone_over(&mut relay, Mode::Polling).await;
     database.insert("order", "a", 50).await;
     reader.read_count(51);
     assert_eq!(reader.read_to_end().len(), 51, "nothing is sent twice");
 }
 
-/// By its own relay and by any other, with the command that drops it.
+/// `check` names the slot and the command that drops it, both for the relay that owns the slot and for another relay.
 async fn a_slot_that_was_left_on_the_way_is_named(server: Server) {
-    let scene = Scene::new(server, "switchleft").await;
-    let name = scene.outbox.database.name();
-    let polls = &scene.outbox.settings;
-    let other = polls.clone().with("source.postgres.slot", format!("{name}_other"));
-    Relay::init(&other, &scene.outbox.database.admin_url());
+    let fixture = Scene::new(server, "switchleft").await;
+    let name = fixture.outbox.database.name();
+    let polling_settings = &fixture.outbox.settings;
+    let other = polling_settings.clone().with("source.postgres.slot", format!("{name}_other"));
+    Relay::init(&other, &fixture.outbox.database.admin_url());
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
-    scene.outbox.database.sql().value(&create).await;
+    fixture.outbox.database.sql().value(&create).await;
+
     for (settings, owner) in
-        [(polls, "this relay (now in polling mode)"), (&other, "another relay")]
+        [(polling_settings, "this relay (now in polling mode)"), (&other, "another relay")]
     {
-        let said = Relay::command(settings, "check", &[]);
-        let said = String::from_utf8_lossy(&said.stdout).into_owned();
+        let output = Relay::command(settings, "check", &[]);
+        let output = String::from_utf8_lossy(&output.stdout).into_owned();
         for part in [&*format!("belongs to {owner}"), " --slot "] {
-            assert!(said.contains(part), "{part}: {said}");
+            assert!(output.contains(part), "{part}: {output}");
         }
     }
 }
 
-/// As by a relay that was killed right after it had made one: rows from before that would be in neither.
+/// Simulates a relay that was killed right after it recreated its slot. The next relay must replace that slot, or
+/// neither polling nor the slot would deliver event 2.
 async fn a_slot_that_was_made_again_on_the_way_is_replaced(server: Server) {
-    let scene = Scene::new(server, "switchagain").await;
-    let database = &scene.outbox.database;
-    let topics = &scene.outbox.topics;
+    let fixture = Scene::new(server, "switchagain").await;
+    let database = &fixture.outbox.database;
+    let topics = &fixture.outbox.topics;
     let name = database.name();
     database.insert("order", "a", 1).await;
-    let mut relay = scene.start(true);
+    let mut relay = fixture.start(Mode::Wal);
     relay.wait_for_log(&["slot creation finished"]).await;
     relay.kill();
+
     database.drop_slots().await;
     database.insert("order", "a", 2).await;
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
     database.sql().value(&create).await;
-    let mut relay = scene.start(true);
-    scene.has_gone_over(&mut relay, true).await;
+
+    let mut relay = fixture.start(Mode::Wal);
+    fixture.has_gone_over(&mut relay, Mode::Wal).await;
     Reader::new(topics).read_until("both events", |all| first_texts(all).len() == 2);
 }
 
-/// It was read from a table, up to where the slot begins: neither the slot nor the tables bring it again.
+/// The event is polled and parked while the slot is being created. Neither the slot nor a later poll reads it again,
+/// so every switch must keep the parked event.
 async fn a_parked_event_outlives_every_switch(server: Server) {
-    let scene = Scene::new(server, "switchparked").await;
-    let database = &scene.outbox.database;
-    let topics = &scene.outbox.topics;
+    let fixture = Scene::new(server, "switchparked").await;
+    let database = &fixture.outbox.database;
+    let topics = &fixture.outbox.topics;
     topics.create("order", 1, 1, &REFUSES).await;
     let open = database.connect().await;
     open.run(&format!("BEGIN; {INSERT} ('order', 'a', 't', '{{\"n\": 1}}')")).await;
-    let mut relay = scene.start(true);
+    let mut relay = fixture.start(Mode::Wal);
     relay.wait_for_log(&["slot creation started"]).await;
     open.run("COMMIT").await;
-    scene.has_gone_over(&mut relay, true).await;
+    fixture.has_gone_over(&mut relay, Mode::Wal).await;
     relay.kill();
+
     for _ in 0..2 {
         database.wait_parked([1]).await;
-        let mut relay = scene.start(false);
-        scene.has_gone_over(&mut relay, false).await;
+        let mut relay = fixture.start(Mode::Polling);
+        fixture.has_gone_over(&mut relay, Mode::Polling).await;
         relay.kill();
     }
+
     topics.configure("order", &[]).await;
-    let _relay = scene.start(true);
+    let _relay = fixture.start(Mode::Wal);
     Reader::new(topics).read_count(1);
 }

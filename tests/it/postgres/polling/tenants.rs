@@ -1,4 +1,4 @@
-//! A table for each tenant, found by a pattern: one that cannot be read stops nobody.
+//! Tests polling with one outbox table per tenant, selected by a pattern. An unreadable table must not delay the others.
 
 use serde_json::json;
 
@@ -12,9 +12,9 @@ on_postgres!(
     a_named_table_without_a_grant_is_waited_for,
 );
 
-/// Tables `tenant_*.outbox`.
-async fn tenants(server: Server, hint: &str, names: &[&str]) -> PolledOutbox {
-    let mut outbox = PolledOutbox::create(server, hint).await;
+/// Creates the table `tenant_<name>.outbox` for each of `names`, and initializes a relay that polls `tenant_*.outbox`.
+async fn tenants(server: Server, name_hint: &str, names: &[&str]) -> PolledOutbox {
+    let mut outbox = PolledOutbox::create(server, name_hint).await;
     for name in names {
         outbox.database.sql().run(&new_tenant(&outbox, name)).await;
     }
@@ -41,7 +41,7 @@ fn insert(tenant: &str, n: usize) -> String {
     )
 }
 
-/// Its rows come once the grant is there, also after a restart, and those of others meanwhile.
+/// The rows of the unreadable tenant are delivered once the grant is restored, even after a restart.
 async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) {
     let outbox = tenants(server, "denied", &["a", "b", "c"]).await;
     let database = &outbox.database;
@@ -50,6 +50,8 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
     let mut reader = Reader::new(&outbox.topics);
     sql.run(&insert("b", 0)).await;
     reader.read_count(1);
+
+    // Without the grant for tenant b, only two of every three rows are delivered.
     sql.run(&format!("REVOKE SELECT ON tenant_b.outbox FROM {}", database.name())).await;
     for n in 1..=5 {
         for tenant in ["a", "b", "c"] {
@@ -58,10 +60,14 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
         reader.read_count(1 + 2 * n);
     }
     let line = relay.wait_for_log(&["tenant_b.outbox", "is suspended", "GRANT SELECT"]).await;
+
     assert!(relay.terminate().await.success());
     let mut relay = Relay::streaming(&outbox.settings).await;
     sql.run(&insert("a", 6)).await;
+    // These are the first row of b, six rows of a, and five rows of c.
     reader.read_count(12);
+
+    // The logged fix releases the five waiting rows of tenant b.
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     for grant in typed(line["fix"].as_str().unwrap()) {
         sql.run(&grant).await;
@@ -69,20 +75,22 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
     reader.read_count(17);
     sql.run(&insert("b", 6)).await;
     reader.read_count(18);
+
     let records = reader.read_to_end();
     assert_eq!(records.len(), 18, "nothing is sent twice");
-    let of_b = records.iter().filter(|record| record.key.as_deref() == Some(b"b"));
-    let numbers: Vec<_> = (0..=6).map(|n| format!("{{\"n\": {n}}}")).collect();
-    assert_eq!(of_b.map(Record::text).collect::<Vec<_>>(), numbers);
+    let records_of_b = records.iter().filter(|record| record.key.as_deref() == Some(b"b"));
+    let expected_payloads: Vec<_> = (0..=6).map(|n| format!("{{\"n\": {n}}}")).collect();
+    assert_eq!(records_of_b.map(Record::text).collect::<Vec<_>>(), expected_payloads);
     assert!(relay.terminate().await.success());
 }
 
-/// They may be as old as the table.
+/// Each new tenant's first row is inserted by the transaction that creates its table, before the relay can know the table.
 async fn the_first_rows_of_a_new_tenant_are_sent(server: Server) {
     let outbox = tenants(server, "tenants", &["a"]).await;
     let sql = outbox.database.sql();
     let _relay = Relay::streaming(&outbox.settings).await;
     let mut reader = Reader::new(&outbox.topics);
+    // Each iteration adds two events: one for the existing tenant, and one for a new tenant.
     for (count, name) in ["b", "c", "d"].iter().enumerate() {
         sql.run(&insert("a", count)).await;
         reader.read_count(2 * count + 1);
@@ -94,7 +102,7 @@ async fn the_first_rows_of_a_new_tenant_are_sent(server: Server) {
     assert_eq!(first_texts(records).len(), records.len(), "nothing is sent twice");
 }
 
-/// The relay halts with what to type, and goes on by itself.
+/// The relay halts with a GRANT statement as its fix, and resumes without a restart once that has run.
 async fn a_named_table_without_a_grant_is_waited_for(server: Server) {
     let outbox = PolledOutbox::create(server, "nogrant").await;
     let name = outbox.database.name();
@@ -110,7 +118,7 @@ async fn a_named_table_without_a_grant_is_waited_for(server: Server) {
     Reader::new(&outbox.topics).read_count(1);
 }
 
-/// More than 50 tables are probed with prepared statements.
+/// With more than 50 tables, the poller uses prepared statements to find those with new rows. This test has 55.
 async fn a_late_commit_is_found_among_many_idle_tenants(server: Server) {
     let names = Vec::from_iter((0..55).map(|n| n.to_string()));
     let outbox = tenants(server, "idle", &Vec::from_iter(names.iter().map(String::as_str))).await;
@@ -120,6 +128,8 @@ async fn a_late_commit_is_found_among_many_idle_tenants(server: Server) {
     let mut reader = Reader::new(&outbox.topics);
     sql.run(&insert("1", 0)).await;
     reader.read_count(1);
+
+    // Event 9 commits only after three later events of another tenant have been delivered.
     late.run(&format!("BEGIN; {}", insert("2", 9))).await;
     for n in 1..4 {
         sql.run(&insert("54", n)).await;

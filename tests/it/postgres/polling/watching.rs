@@ -1,4 +1,4 @@
-//! What a relay that polls costs its server, and what it says about itself.
+//! Tests how much a polling relay reads from its table, and the backlog that it reports in its status.
 
 use super::PolledOutbox;
 use crate::admin::verify::count_as_published;
@@ -6,18 +6,19 @@ use crate::support::{Reader, Relay, Server, sized, wait_until};
 
 on_postgres!(history_is_not_read_again, what_is_unsent_is_counted);
 
-/// Rows that are written at once.
+/// How many rows of history one transaction inserts.
 const PART: usize = 100_000;
 
-/// A table with much history is read by its index, however often it is looked at, and whether or not the server knows yet
-/// how much that is.
+/// Polls of a table with many processed rows use an index and read few rows, both before and after ANALYZE.
 async fn history_is_not_read_again(server: Server) {
     let outbox = PolledOutbox::create(server, "pollplan").await;
     let sql = outbox.database.sql();
     let rows = sized(100_000, 10_000_000);
-    // Another index that has the right order makes it harder.
+    // The planner must have no statistics until the test runs ANALYZE.
     sql.run("ALTER TABLE outbox SET (autovacuum_enabled = off)").await;
-    // New slots of other tests wait for every transaction that is open, so none is long.
+
+    // The inserts are batched, because the new slots of other tests wait for every open transaction.
+    // They spread `xid` evenly from 3, the first normal transaction ID, to the oldest running transaction.
     for first in (0..rows).step_by(PART) {
         let last = rows.min(first + PART);
         sql.run(&format!(
@@ -28,11 +29,13 @@ async fn history_is_not_read_again(server: Server) {
         ))
         .await;
     }
+    // This index gives the order of a poll, so the planner could wrongly prefer it to the index on `xid`.
     sql.run("CREATE UNIQUE INDEX ON outbox (seq)").await;
-    // From here on, as if all of that had been sent.
     count_as_published(&outbox.database).await;
     let before = read_rows(&outbox).await;
-    // The smaller its part of the table, the more a page tempts the server to look for it in the order that is wanted.
+
+    // The window limits the rows of a page. The smaller that limit is relative to the table, the more likely the planner
+    // is to scan the index on `seq`.
     let settings = outbox.settings.clone().with("source.postgres.window.events", rows / 2000);
     let mut relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&outbox.topics);
@@ -48,13 +51,24 @@ async fn history_is_not_read_again(server: Server) {
         }
     }
     assert!(relay.terminate().await.success());
+
     let after = read_rows(&outbox).await;
-    assert_eq!(before.0, after.0, "no sequential scan");
-    assert!(after.1 - before.1 < 1000, "{before:?} {after:?}");
+    assert_eq!(before.sequential_scans, after.sequential_scans, "no sequential scan");
+    assert!(
+        after.rows_fetched_by_index - before.rows_fetched_by_index < 1000,
+        "{before:?} {after:?}"
+    );
 }
 
-/// How often the table was read as a whole, and how many rows were read by an index. Each session has told that by its end.
-async fn read_rows(outbox: &PolledOutbox) -> (u64, u64) {
+/// The outbox table's cumulative counters in `pg_stat_user_tables`.
+#[derive(Debug)]
+struct ScanStatistics {
+    sequential_scans: u64,
+    rows_fetched_by_index: u64,
+}
+
+/// Reads the counters once the relay's SQL sessions have ended, because only then have they reported all their scans.
+async fn read_rows(outbox: &PolledOutbox) -> ScanStatistics {
     let sql = outbox.database.sql();
     let relays = "SELECT FROM pg_stat_activity
                   WHERE datname = current_database() AND application_name LIKE 'pgoutbox:%'";
@@ -62,17 +76,20 @@ async fn read_rows(outbox: &PolledOutbox) -> (u64, u64) {
         sql.rows(relays).await.is_empty().then_some(())
     })
     .await;
+
     sql.run("SELECT pg_stat_force_next_flush()").await;
     let read = "SELECT seq_scan, idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'outbox'";
     let row = sql.rows(read).await.remove(0);
     let number = |column: usize| row[column].as_ref().unwrap().parse().unwrap();
-    (number(0), number(1))
+    ScanStatistics { sequential_scans: number(0), rows_fetched_by_index: number(1) }
 }
 
-/// The backlog and its age are in the status, and no figure of a slot that there is none of.
+/// The status has the size and age of the backlog. A polling relay has no slot, so it has no slot metrics or slot alert.
 async fn what_is_unsent_is_counted(server: Server) {
     let mut outbox = PolledOutbox::create(server, "pollstat").await;
     outbox.settings = outbox.settings.with("monitor.interval", "200ms").halting();
+    // The topic rejects every record as too old, so the relay halts and the rows stay unprocessed.
+    // The topic has one partition and one replica.
     outbox.topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "0")]).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     for n in 0..7 {
@@ -82,11 +99,12 @@ async fn what_is_unsent_is_counted(server: Server) {
     let status = relay.wait_status("seven unsent rows", is_counted).await;
     assert!(status["monitor"]["lag_seconds"].as_f64().unwrap() > 0.0, "{status}");
     assert_eq!(status["monitor"]["slot"], serde_json::Value::Null, "{status}");
+
     outbox.topics.configure("order", &[]).await;
     relay.wait_status("none", |status| status["monitor"]["unsent_events"] == 0).await;
-    let alerts = relay.get("/alerts").await.unwrap().1;
+    let (_, alerts) = relay.get("/alerts").await.unwrap();
     assert!(!alerts.contains("PgoutboxSlotInactive\",\n      \"state\": \"firing"), "{alerts}");
-    let page = Relay::command(&outbox.settings, "status", &[]);
-    let page = String::from_utf8_lossy(&page.stdout).into_owned();
-    assert!(page.contains("no unpublished rows"), "{page}");
+    let output = Relay::command(&outbox.settings, "status", &[]);
+    let output = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.contains("no unpublished rows"), "{output}");
 }

@@ -1,4 +1,11 @@
-//! An outbox becomes the first partition of a new table with its name.
+//! Tests that progress survives the conversion of an outbox to a partitioned table, in which the old table becomes the
+//! first partition of a new table with the same name.
+//!
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
+//! and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
+//! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.
 
 use super::scene::{Scene, Verdict, delivers, equal, event, numbers};
 use crate::support::{Relay, wait_until};
@@ -13,6 +20,7 @@ scenarios!(
     a_table_that_is_attached_later_has_its_unpublished_rows_sent,
 );
 
+/// Renames the outbox to `old`, and creates a partitioned outbox whose new rows have a `seq` above 100.
 const REPLACE: &str = "\
 ALTER TABLE outbox RENAME TO old;
 CREATE TABLE outbox (LIKE old INCLUDING DEFAULTS) PARTITION BY RANGE (seq);
@@ -23,103 +31,124 @@ ALTER PUBLICATION $name SET (publish_via_partition_root);
 ALTER PUBLICATION $name SET TABLE outbox";
 const ATTACH: &str = "ALTER TABLE outbox ATTACH PARTITION old FOR VALUES FROM (MINVALUE) TO (100)";
 
-async fn streamed_rows_stay_published(scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    let relay = scene.start().await;
-    scene.insert(1).await;
-    scene.wait_published().await;
-    scene.run(&format!("{REPLACE}; {ATTACH}")).await;
-    scene.insert(2).await;
+async fn streamed_rows_stay_published(fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    let relay = fixture.start().await;
+    fixture.insert(1).await;
+    fixture.wait_published().await;
+    fixture.run(&format!("{REPLACE}; {ATTACH}")).await;
+    fixture.insert(2).await;
     delivers(&relay, &[1, 2]).await?;
-    scene.wait_cleaned("outbox").await;
+    fixture.wait_cleaned("outbox").await;
     equal(&numbers(&relay), &[1, 2])
 }
 
-async fn polled_rows_stay_published(mut scene: Scene) -> Verdict {
-    scene.set("mode", "table");
-    streamed_rows_stay_published(scene).await
+async fn polled_rows_stay_published(mut fixture: Scene) -> Verdict {
+    fixture.set("mode", "table");
+    streamed_rows_stay_published(fixture).await
 }
 
-/// Publishes event 1, and stops the relay before event 2.
-async fn leave_a_backlog(scene: &mut Scene) {
-    scene.set("mode", "table");
-    scene.admin(&["init"]);
-    let mut relay = scene.start().await;
-    scene.insert(1).await;
-    scene.wait_published().await;
+/// Lets a polling relay process event 1, stops the relay, and inserts event 2.
+async fn leave_a_backlog(fixture: &mut Scene) {
+    fixture.set("mode", "table");
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start().await;
+    fixture.insert(1).await;
+    fixture.wait_published().await;
     relay.terminate().await;
-    scene.insert(2).await;
+    fixture.insert(2).await;
 }
 
-async fn unpublished_rows_of_every_partition_are_sent(mut scene: Scene) -> Verdict {
-    // It is older than the relay's progress, but the relay has never read it.
-    scene.run("CREATE TABLE other (LIKE outbox INCLUDING DEFAULTS); ALTER TABLE other ALTER seq SET DEFAULT 50").await;
-    scene.run(&event("other", 3)).await;
-    leave_a_backlog(&mut scene).await;
-    scene.run(&format!("{REPLACE}; {}", ATTACH.replace("100", "50"))).await;
-    scene.run("ALTER TABLE outbox ATTACH PARTITION other FOR VALUES FROM (50) TO (100)").await;
-    scene.insert(4).await;
-    delivers(&scene.start().await, &[2, 3, 4]).await
+async fn unpublished_rows_of_every_partition_are_sent(mut fixture: Scene) -> Verdict {
+    // Event 3 will be older than the relay's progress, but is in a table that the relay has never read.
+    fixture.run("CREATE TABLE other (LIKE outbox INCLUDING DEFAULTS); ALTER TABLE other ALTER seq SET DEFAULT 50").await;
+    fixture.run(&event("other", 3)).await;
+    leave_a_backlog(&mut fixture).await;
+    // The old table's range ends at 50 here, to leave room for `other`.
+    fixture.run(&format!("{REPLACE}; {}", ATTACH.replace("100", "50"))).await;
+    fixture.run("ALTER TABLE outbox ATTACH PARTITION other FOR VALUES FROM (50) TO (100)").await;
+    fixture.insert(4).await;
+    delivers(&fixture.start().await, &[2, 3, 4]).await
 }
 
-async fn a_table_that_is_attached_later_has_its_unpublished_rows_sent(mut scene: Scene) -> Verdict {
-    leave_a_backlog(&mut scene).await;
-    scene.run(REPLACE).await;
-    let relay = scene.start().await;
-    scene.insert(3).await;
+async fn a_table_that_is_attached_later_has_its_unpublished_rows_sent(
+    mut fixture: Scene,
+) -> Verdict {
+    leave_a_backlog(&mut fixture).await;
+    fixture.run(REPLACE).await;
+    let relay = fixture.start().await;
+    fixture.insert(3).await;
     delivers(&relay, &[3]).await?;
-    scene.run(ATTACH).await;
+    fixture.run(ATTACH).await;
     delivers(&relay, &[3, 2]).await?;
-    scene.wait_cleaned("outbox").await;
+    fixture.wait_cleaned("outbox").await;
     Ok(())
 }
 
-async fn the_manuals_statements_work_for_an_identity_column(scene: Scene) -> Verdict {
-    scene.run("ALTER TABLE outbox DROP seq, ADD seq bigint GENERATED BY DEFAULT AS IDENTITY").await;
-    scene.admin(&["init"]);
-    let relay = scene.start().await;
-    scene.insert(1).await;
-    scene.wait_published().await;
+async fn the_manuals_statements_work_for_an_identity_column(fixture: Scene) -> Verdict {
+    fixture
+        .run("ALTER TABLE outbox DROP seq, ADD seq bigint GENERATED BY DEFAULT AS IDENTITY")
+        .await;
+    fixture.admin(&["init"]);
+    let relay = fixture.start().await;
+    fixture.insert(1).await;
+    fixture.wait_published().await;
+
+    // Run the manual's first SQL block, with this test's name in place of its example roles and publication.
     let page = include_str!("../../../../docs/maintenance.md");
-    let statements = page.split_once("```sql").unwrap().1.split_once("```").unwrap().0;
-    let own = |text: String, name| text.replace(name, " $name");
-    scene.run(&[" app", " relay", " pgoutbox"].into_iter().fold(statements.to_owned(), own)).await;
-    scene.insert(2).await;
+    let (_, from_block) = page.split_once("```sql").unwrap();
+    let (block, _) = from_block.split_once("```").unwrap();
+    let mut statements = block.to_owned();
+    for example_name in [" app", " relay", " pgoutbox"] {
+        statements = statements.replace(example_name, " $name");
+    }
+    fixture.run(&statements).await;
+
+    fixture.insert(2).await;
     delivers(&relay, &[1, 2]).await?;
-    scene.wait_for("SELECT count(DISTINCT seq) = 2 FROM outbox").await;
+    fixture.wait_for("SELECT count(DISTINCT seq) = 2 FROM outbox").await;
     equal(&numbers(&relay), &[1, 2])
 }
 
-async fn a_backfill_continues_from_its_cursor(mut scene: Scene) -> Verdict {
+async fn a_backfill_continues_from_its_cursor(mut fixture: Scene) -> Verdict {
     for n in 1..=60 {
-        scene.insert(n).await;
+        fixture.insert(n).await;
     }
-    scene.set("mode", "table");
-    scene.admin(&["init", "--existing", "send"]);
-    let mut first = Relay::start(&scene.throttled());
-    scene.wait_for_state("checkpoint #>> '{backfill,after}' IS NOT NULL OR NOT jsonb_path_exists(registry, '$.tables.*.pin')").await;
+    fixture.set("mode", "table");
+    fixture.admin(&["init", "--existing", "send"]);
+    let mut first = Relay::start(&fixture.throttled());
+    // Stop the relay once the backfill has stored a cursor or has finished.
+    fixture.wait_for_state("checkpoint #>> '{backfill,after}' IS NOT NULL OR NOT jsonb_path_exists(registry, '$.tables.*.pin')").await;
     first.terminate().await;
-    scene.run(&format!("{REPLACE}; {ATTACH}")).await;
-    scene.insert(61).await;
-    let second = scene.start().await;
+
+    fixture.run(&format!("{REPLACE}; {ATTACH}")).await;
+    fixture.insert(61).await;
+    let second = fixture.start().await;
     wait_until("the last event", async || numbers(&second).contains(&61).then_some(())).await;
+
     let sent = [numbers(&first), numbers(&second)].concat();
-    equal(&(1..=61).filter(|n| !sent.contains(n)).count(), &0)?;
-    equal(&numbers(&second).contains(&1), &false)
+    let missing_count = (1..=61).filter(|n| !sent.contains(n)).count();
+    equal(&missing_count, &0)?;
+    let has_restarted_backfill = numbers(&second).contains(&1);
+    equal(&has_restarted_backfill, &false)
 }
 
-async fn skipped_rows_without_an_xid_keep_their_baseline(scene: Scene) -> Verdict {
-    scene.run(&format!("{}; UPDATE outbox SET xid = NULL", event("outbox", 1))).await;
-    scene.admin(&["init", "--existing", "skip"]);
-    scene.run(&format!("{REPLACE}; {ATTACH}")).await;
+/// The *baseline* is the stored last order value and creation time of the processed rows that have no `xid`. It keeps
+/// them processed when an update gives them a new `xmin`, so the recovery must not send event 1.
+async fn skipped_rows_without_an_xid_keep_their_baseline(fixture: Scene) -> Verdict {
+    fixture.run(&format!("{}; UPDATE outbox SET xid = NULL", event("outbox", 1))).await;
+    fixture.admin(&["init", "--existing", "skip"]);
+    fixture.run(&format!("{REPLACE}; {ATTACH}")).await;
+
     // A streaming relay measures no baseline of its own.
-    let mut relay = scene.start().await;
-    scene.insert(2).await;
-    scene.wait_published().await;
+    let mut relay = fixture.start().await;
+    fixture.insert(2).await;
+    fixture.wait_published().await;
     relay.terminate().await;
-    scene.run("UPDATE outbox SET type = 'changed' WHERE xid IS NULL").await;
-    scene.database.drop_slots().await;
-    scene.admin(&["recover"]);
-    scene.insert(3).await;
-    delivers(&scene.start().await, &[3]).await
+
+    fixture.run("UPDATE outbox SET type = 'changed' WHERE xid IS NULL").await;
+    fixture.database.drop_slots().await;
+    fixture.admin(&["recover"]);
+    fixture.insert(3).await;
+    delivers(&fixture.start().await, &[3]).await
 }

@@ -1,4 +1,9 @@
-//! A polled partition is detached, and a pattern makes it a table of its own.
+//! Tests a polled partition that is detached, and then matches the configured pattern as a table of its own.
+//! It must inherit the progress and the receipts of its former parent.
+//!
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
+//! and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 
 use serde_json::json;
 
@@ -13,9 +18,10 @@ scenarios!(
 
 const DETACH: &str = "ALTER TABLE outbox DETACH PARTITION outbox_old";
 
-/// Publishes event 1. Events below 10 belong to `outbox_old`.
-async fn poll_partitions(scene: &mut Scene) -> Relay {
-    scene
+/// Partitions the outbox, starts a polling relay, and waits until event 1 is processed.
+/// Events with one digit go to the partition `outbox_old`, and those with two digits to `outbox_new`.
+async fn poll_partitions(fixture: &mut Scene) -> Relay {
+    fixture
         .run(
             "ALTER TABLE outbox RENAME TO model;
              ALTER TABLE model ALTER created_at SET DEFAULT now();
@@ -25,44 +31,49 @@ async fn poll_partitions(scene: &mut Scene) -> Relay {
              GRANT SELECT ON ALL TABLES IN SCHEMA public TO $name",
         )
         .await;
-    scene.set("mode", "table");
-    scene.set("tables", json!(["public.outbox*"]));
-    scene.admin(&["init"]);
-    let relay = scene.start().await;
-    scene.insert(1).await;
-    scene.wait_published().await;
+    fixture.set("mode", "table");
+    fixture.set("tables", json!(["public.outbox*"]));
+    fixture.admin(&["init"]);
+    let relay = fixture.start().await;
+    fixture.insert(1).await;
+    fixture.wait_published().await;
     relay
 }
 
-async fn only_unpublished_rows_are_sent(mut scene: Scene) -> Verdict {
-    poll_partitions(&mut scene).await.terminate().await;
-    scene.insert(2).await;
-    scene.run(DETACH).await;
-    scene.run(&event("outbox_old", 3)).await;
-    delivers(&scene.start().await, &[2, 3]).await
+async fn only_unpublished_rows_are_sent(mut fixture: Scene) -> Verdict {
+    poll_partitions(&mut fixture).await.terminate().await;
+    fixture.insert(2).await;
+    fixture.run(DETACH).await;
+    fixture.run(&event("outbox_old", 3)).await;
+    delivers(&fixture.start().await, &[2, 3]).await
 }
 
-/// The root's progress passes event 2, although its queries no longer see the partition.
-async fn a_row_that_commits_during_a_concurrent_detach_is_sent(mut scene: Scene) -> Verdict {
-    let relay = poll_partitions(&mut scene).await;
-    let writer = scene.begin(&event("outbox", 2)).await;
-    let migration = scene.database.connect().await;
+/// While the detach is pending, the parent's progress passes event 2, although its queries no longer see the partition.
+async fn a_row_that_commits_during_a_concurrent_detach_is_sent(mut fixture: Scene) -> Verdict {
+    let relay = poll_partitions(&mut fixture).await;
+    let writer = fixture.begin(&event("outbox", 2)).await;
+
+    // The detach times out while it waits for the writer, which leaves it pending.
+    let migration = fixture.database.connect().await;
     migration.run("SET lock_timeout = '200ms'").await;
     migration.try_run(&format!("{DETACH} CONCURRENTLY")).await.unwrap_err();
     writer.run("COMMIT").await;
-    scene.insert(10).await;
-    scene.wait_published().await;
-    scene.run(&format!("{DETACH} FINALIZE; {}", event("outbox_old", 3))).await;
+    fixture.insert(10).await;
+    fixture.wait_published().await;
+
+    fixture.run(&format!("{DETACH} FINALIZE; {}", event("outbox_old", 3))).await;
     delivers(&relay, &[1, 10, 2, 3]).await?;
     equal(&numbers(&relay), &[1, 10, 2, 3])
 }
 
-async fn published_rows_keep_their_receipts(mut scene: Scene) -> Verdict {
-    let relay = poll_partitions(&mut scene).await;
-    scene.run(DETACH).await;
-    scene.insert(10).await;
-    scene.wait_published().await;
-    let audit = Relay::command(&scene.settings, "audit", &["--json"]);
+async fn published_rows_keep_their_receipts(mut fixture: Scene) -> Verdict {
+    let relay = poll_partitions(&mut fixture).await;
+    fixture.run(DETACH).await;
+    fixture.insert(10).await;
+    fixture.wait_published().await;
+
+    // The audit compares both rows with the receipts, and finds no row without one.
+    let audit = Relay::command(&fixture.settings, "audit", &["--json"]);
     let audit: serde_json::Value = serde_json::from_slice(&audit.stdout).unwrap();
     equal(&(&audit["compared"], &audit["unaccounted"]), &(&json!(2), &json!([])))?;
     equal(&numbers(&relay), &[1, 10])
