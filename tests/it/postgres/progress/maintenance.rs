@@ -1,4 +1,11 @@
-//! Routine maintenance needs no operator and causes no redelivery, but a restore is still detected.
+//! Tests that routine maintenance needs no operator and causes no redelivery, but that a restore is still detected.
+//!
+//! Updates and table rewrites give rows a new `xmin`. Processed rows whose `xid` is NULL or from another server stay
+//! processed because of the stored *baseline*, which records their last order value and creation time.
+//!
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
+//! and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 
 use std::process::Command;
 
@@ -19,181 +26,198 @@ scenarios!(
 );
 
 const ALL_TABLES: &str = "DROP PUBLICATION $name; CREATE PUBLICATION $name FOR ALL TABLES";
+/// Forces a table rewrite without changing any value.
 const REWRITE: &str = "ALTER TABLE outbox ALTER type TYPE varchar(20) USING type || ''";
 
 async fn a_repack_changes_nothing(server: Server) {
-    let scene = Scene::new(server).await;
-    // pg_repack's copy has no replica identity, so it could not replay a published update of the state.
-    scene.run(&format!("{ALL_TABLES} WITH (publish = 'insert')")).await;
-    scene.admin(&["init"]);
-    let mut relay = scene.start().await;
-    scene.insert(1).await;
-    scene.wait_published().await;
-    repack(&scene, server).await;
-    scene.insert(2).await;
-    scene.wait_published().await;
+    let fixture = Scene::new(server).await;
+    // Only inserts are published. pg_repack's working table has no replica identity, so if updates were published, it
+    // could not apply the relay's concurrent updates of `pgoutbox.relay`.
+    fixture.run(&format!("{ALL_TABLES} WITH (publish = 'insert')")).await;
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start().await;
+    fixture.insert(1).await;
+    fixture.wait_published().await;
+
+    repack(&fixture, server).await;
+    fixture.insert(2).await;
+    fixture.wait_published().await;
     assert_eq!(relay.status().await.unwrap()["reconnects"], 0, "{}", relay.log());
     relay.terminate().await;
     assert_eq!(numbers(&relay), [1, 2]);
 
-    // The slot now holds the rows of a copy that no longer exists.
-    repack(&scene, server).await;
-    scene.insert(3).await;
-    delivers(&scene.start().await, &[3]).await.unwrap();
+    // A repack while the relay is stopped leaves the slot with the rows of a working table that no longer exists.
+    repack(&fixture, server).await;
+    fixture.insert(3).await;
+    delivers(&fixture.start().await, &[3]).await.unwrap();
 }
 
-async fn repack(scene: &Scene, server: Server) {
+/// Repacks the outbox and the relay's state table online: with REPACK from PostgreSQL 19 on, and otherwise with pg_repack.
+async fn repack(fixture: &Scene, server: Server) {
     for table in ["public.outbox", "pgoutbox.relay"] {
         if server.major() >= 19 {
-            scene.run(&format!("REPACK (CONCURRENTLY) {table}")).await;
+            fixture.run(&format!("REPACK (CONCURRENTLY) {table}")).await;
             continue;
         }
-        scene.run("CREATE EXTENSION IF NOT EXISTS pg_repack").await;
+        fixture.run("CREATE EXTENSION IF NOT EXISTS pg_repack").await;
         let mut command = Command::new(server.programs().join("pg_repack"));
-        // It takes no URL.
-        let port = scene.postgres.cluster().port().to_string();
+        // pg_repack does not accept a connection URL.
+        let port = fixture.postgres.cluster().port().to_string();
         command
             .args(["-h", "127.0.0.1", "-p", &port, "-U", "postgres"])
             .env("PGPASSWORD", "postgres");
-        run_to_end(command.args(["-t", table, "-d", scene.database.name()]));
+        run_to_end(command.args(["-t", table, "-d", fixture.database.name()]));
     }
 }
 
 async fn a_restore_into_the_same_tables_is_detected(server: Server) {
-    let scene = Scene::new(server).await;
+    let fixture = Scene::new(server).await;
     let postgres_client = |program| Command::new(server.programs().join(program));
-    scene.admin(&["init"]);
-    let url = scene.database.admin_url();
+    fixture.admin(&["init"]);
+
+    // Dump only the data of the schema `pgoutbox`.
+    let url = fixture.database.admin_url();
     let dump = tempfile::NamedTempFile::new().unwrap();
     run_to_end(
         postgres_client("pg_dump").args(["-an", "pgoutbox", "-d", &url, "-f"]).arg(dump.path()),
     );
-    // An earlier rewrite does not excuse it.
-    scene.run("ALTER TABLE pgoutbox.relay ALTER timeline TYPE bigint USING timeline + 0").await;
-    // In one transaction, as an online repack copies its rows.
+
+    // The relay trusts state that a table rewrite has copied, but an earlier rewrite must not hide the restore.
+    fixture.run("ALTER TABLE pgoutbox.relay ALTER timeline TYPE bigint USING timeline + 0").await;
+    // psql truncates and restores in one transaction (`-1`), which resembles how an online repack copies rows.
     let truncate = ["-Xq1vON_ERROR_STOP=1", "-d", &url, "-c", "TRUNCATE pgoutbox.relay", "-f"];
     run_to_end(postgres_client("psql").args(truncate).arg(dump.path()));
-    Refusal::of(&scene.settings, &[]).await.says(1, &["a copy of the database"]);
+    Refusal::of(&fixture.settings, &[]).await.says(1, &["a copy of the database"]);
 }
 
-async fn a_scratch_copy_is_ignored(scene: Scene) -> Verdict {
-    scene.run(ALL_TABLES).await;
-    scene.admin(&["init"]);
-    scene.insert(1).await;
-    scene.run("CREATE TABLE scratch AS TABLE outbox; DROP TABLE scratch").await;
-    scene.insert(2).await;
-    let relay = scene.start().await;
+async fn a_scratch_copy_is_ignored(fixture: Scene) -> Verdict {
+    fixture.run(ALL_TABLES).await;
+    fixture.admin(&["init"]);
+    fixture.insert(1).await;
+    fixture.run("CREATE TABLE scratch AS TABLE outbox; DROP TABLE scratch").await;
+    fixture.insert(2).await;
+    let relay = fixture.start().await;
     delivers(&relay, &[1, 2]).await?;
     equal(&numbers(&relay), &[1, 2])
 }
 
-async fn a_vanished_child_halts_with_a_fix_that_works(mut scene: Scene) -> Verdict {
-    scene.run(ALL_TABLES).await;
-    scene.admin(&["init"]);
-    scene
+async fn a_vanished_child_halts_with_a_fix_that_works(mut fixture: Scene) -> Verdict {
+    fixture.run(ALL_TABLES).await;
+    fixture.admin(&["init"]);
+    fixture
         .run(&format!(
             "CREATE TABLE child () INHERITS (outbox); {}; DROP TABLE child",
             event("child", 1)
         ))
         .await;
-    scene.insert(2).await;
-    let mut relay = Relay::start(&scene.settings);
+    fixture.insert(2).await;
+
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     relay.terminate().await;
     equal(&status["fix"].as_str().unwrap().starts_with("to publish its 1 row in the slot"), &true)?;
-    scene.run(typed(status["fix"].as_str().unwrap()).last().unwrap()).await;
-    scene.set("tables", json!(["public.outbox", "public.child"]));
-    scene.admin(&["init"]);
-    delivers(&scene.start().await, &[1, 2]).await
+
+    // Follow the fix: run its SQL statement, and add the child table to the configuration.
+    fixture.run(typed(status["fix"].as_str().unwrap()).last().unwrap()).await;
+    fixture.set("tables", json!(["public.outbox", "public.child"]));
+    fixture.admin(&["init"]);
+    delivers(&fixture.start().await, &[1, 2]).await
 }
 
-/// Starts polling after the rows 1 and 2, whose `xid` is `xid`.
-async fn skip_rows(scene: &mut Scene, xid: &str) {
-    scene.insert(1).await;
-    scene.insert(2).await;
-    scene.run(&format!("UPDATE outbox SET xid = {xid}")).await;
-    scene.set("mode", "table");
-    scene.admin(&["init", "--existing", "skip"]);
+/// Inserts events 1 and 2, sets their `xid` to the given SQL expression, and initializes polling so that it skips them.
+async fn skip_rows(fixture: &mut Scene, xid_expression: &str) {
+    fixture.insert(1).await;
+    fixture.insert(2).await;
+    fixture.run(&format!("UPDATE outbox SET xid = {xid_expression}")).await;
+    fixture.set("mode", "table");
+    fixture.admin(&["init", "--existing", "skip"]);
 }
 
-/// Only a backfill finds this event, and it would send the skipped rows first.
-async fn insert_without_xid(scene: &Scene, n: u32) {
-    scene
+/// Inserts event `n` with a NULL `xid`. Only a backfill finds such a row, and that backfill would first send the skipped
+/// rows if they wrongly counted as unprocessed.
+async fn insert_without_xid(fixture: &Scene, n: u32) {
+    fixture
         .run(&format!("{}; UPDATE outbox SET xid = NULL WHERE payload = '{n}'", event("outbox", n)))
         .await;
 }
 
-async fn skipped_rows_stay_skipped_when_they_change(mut scene: Scene) -> Verdict {
-    skip_rows(&mut scene, "NULL").await;
-    scene.run(REWRITE).await;
-    scene.run("UPDATE outbox SET type = 'changed' WHERE payload = '2'").await;
-    insert_without_xid(&scene, 3).await;
-    let mut relay = scene.start().await;
+async fn skipped_rows_stay_skipped_when_they_change(mut fixture: Scene) -> Verdict {
+    skip_rows(&mut fixture, "NULL").await;
+    fixture.run(REWRITE).await;
+    fixture.run("UPDATE outbox SET type = 'changed' WHERE payload = '2'").await;
+    insert_without_xid(&fixture, 3).await;
+    let mut relay = fixture.start().await;
     delivers(&relay, &[3]).await?;
 
-    // The same holds for a backfilled row.
-    scene
+    // A backfilled row also stays processed after a rewrite, once the table's stored baseline has advanced to it.
+    fixture
         .wait_for_state(
             "jsonb_path_exists(registry, '$.tables.*.progress.baseline ? (@.last == 3)')",
         )
         .await;
     relay.terminate().await;
-    scene.run(REWRITE).await;
-    insert_without_xid(&scene, 4).await;
-    let relay = scene.start().await;
+    fixture.run(REWRITE).await;
+    insert_without_xid(&fixture, 4).await;
+    let relay = fixture.start().await;
     delivers(&relay, &[4]).await?;
-    scene.wait_cleaned("outbox").await;
+    fixture.wait_cleaned("outbox").await;
     Ok(())
 }
 
-async fn skipped_rows_of_another_server_stay_skipped_after_a_rewrite(mut scene: Scene) -> Verdict {
-    skip_rows(&mut scene, "'2000'").await;
-    scene.run(REWRITE).await;
-    scene.run(&advance_xid(2001)).await;
-    scene.insert(3).await;
-    delivers(&scene.start().await, &[3]).await
+async fn skipped_rows_of_another_server_stay_skipped_after_a_rewrite(
+    mut fixture: Scene,
+) -> Verdict {
+    // The new server has not reached transaction ID 2000 yet, so the rows look as if they were restored from a dump.
+    skip_rows(&mut fixture, "'2000'").await;
+    fixture.run(REWRITE).await;
+    fixture.run(&advance_xid(2001)).await;
+    fixture.insert(3).await;
+    delivers(&fixture.start().await, &[3]).await
 }
 
-/// Event 3 is within every bound of the baseline, but this server has assigned its `xid`.
-async fn an_update_of_restored_rows_is_told_from_an_insert(mut scene: Scene) -> Verdict {
-    scene.run("ALTER TABLE outbox ALTER created_at SET DEFAULT '2020-01-01'").await;
-    skip_rows(&mut scene, "(1900 + 100 * seq)::text::xid8").await;
-    scene.run("UPDATE outbox SET type = 'changed'; ALTER SEQUENCE outbox_seq_seq RESTART").await;
-    scene.run(&advance_xid(2001)).await;
-    scene.insert(3).await;
-    scene.run(&advance_xid(2101)).await;
-    scene.run("ALTER SEQUENCE outbox_seq_seq RESTART 10").await;
-    scene.insert(4).await;
-    delivers(&scene.start().await, &[3, 4]).await
+/// The skipped rows have the foreign transaction IDs 2000 and 2100. Event 3 is within their bounds by `xid`, order value
+/// and creation time, but must be sent, because this server has assigned its `xid`.
+async fn an_update_of_restored_rows_is_told_from_an_insert(mut fixture: Scene) -> Verdict {
+    fixture.run("ALTER TABLE outbox ALTER created_at SET DEFAULT '2020-01-01'").await;
+    skip_rows(&mut fixture, "(1900 + 100 * seq)::text::xid8").await;
+    fixture.run("UPDATE outbox SET type = 'changed'; ALTER SEQUENCE outbox_seq_seq RESTART").await;
+    fixture.run(&advance_xid(2001)).await;
+    fixture.insert(3).await;
+    fixture.run(&advance_xid(2101)).await;
+    fixture.run("ALTER SEQUENCE outbox_seq_seq RESTART 10").await;
+    fixture.insert(4).await;
+    delivers(&fixture.start().await, &[3, 4]).await
 }
 
-async fn a_restarted_sequence_hides_no_row_without_an_xid(mut scene: Scene) -> Verdict {
-    skip_rows(&mut scene, "NULL").await;
-    scene.run("TRUNCATE outbox RESTART IDENTITY").await;
-    insert_without_xid(&scene, 3).await;
-    scene.run(REWRITE).await;
-    delivers(&scene.start().await, &[3]).await
+async fn a_restarted_sequence_hides_no_row_without_an_xid(mut fixture: Scene) -> Verdict {
+    skip_rows(&mut fixture, "NULL").await;
+    fixture.run("TRUNCATE outbox RESTART IDENTITY").await;
+    insert_without_xid(&fixture, 3).await;
+    fixture.run(REWRITE).await;
+    delivers(&fixture.start().await, &[3]).await
 }
 
 async fn a_locked_tenant_delays_no_other_shard_or_start(server: Server) {
-    let mut scene = Scene::new(server).await;
+    let mut fixture = Scene::new(server).await;
     for tenant in ["tenant_1", "tenant_2"] {
         let table = format!("CREATE TABLE {tenant}.outbox (LIKE outbox INCLUDING DEFAULTS)");
-        scene.run(&format!("CREATE SCHEMA {tenant}; {table} PARTITION BY LIST (type)")).await;
-        scene
+        fixture.run(&format!("CREATE SCHEMA {tenant}; {table} PARTITION BY LIST (type)")).await;
+        fixture
             .run(&format!("CREATE TABLE {tenant}.rest PARTITION OF {tenant}.outbox DEFAULT"))
             .await;
     }
-    scene.set("tables", json!(["tenant_*.outbox"]));
-    scene.settings = scene.settings.clone().with_shards(2);
-    scene.admin(&["init"]);
-    let _migration = scene.begin("ALTER TABLE tenant_1.outbox ADD note text").await;
-    let relays = [0, 1].map(|index| Relay::start_shard(&scene.settings, index));
+    fixture.set("tables", json!(["tenant_*.outbox"]));
+    fixture.settings = fixture.settings.clone().with_shards(2);
+    fixture.admin(&["init"]);
+
+    // This open transaction keeps the first tenant's table locked until the test ends.
+    let _migration = fixture.begin("ALTER TABLE tenant_1.outbox ADD note text").await;
+    let relays = [0, 1].map(|index| Relay::start_shard(&fixture.settings, index));
     for n in 1..=2 {
-        scene.run(&event("tenant_2.outbox", n)).await;
+        fixture.run(&event("tenant_2.outbox", n)).await;
         let is_sent = || relays.iter().any(|relay| numbers(relay).contains(&n));
         wait_until("the other tenant's event", async || is_sent().then_some(())).await;
-        scene.run(&format!("ALTER TABLE tenant_2.outbox ADD note_{n} text")).await;
+        fixture.run(&format!("ALTER TABLE tenant_2.outbox ADD note_{n} text")).await;
     }
 }

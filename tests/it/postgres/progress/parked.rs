@@ -1,10 +1,16 @@
-//! Parked and skipped events across restores, backfills and renames.
+//! Tests that parked events keep their order, and skipped events stay skipped, across restores, backfills and renames.
+//!
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
+//! and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//! In the stored state, `registry` has one entry per table, which has a `pin` until the table's gap is backfilled.
 
 use serde_json::json;
 
 use super::scene::{PUBLISH, Scene, UNPUBLISH, Verdict, delivers, equal, event};
 use crate::support::{Relay, listed, parked, wait_until};
 
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
 scenarios!(
     parked_events_keep_their_order_after_a_restore unless "keep_foreign_positions",
     a_backfill_omits_skipped_events unless "ignore_copies",
@@ -17,8 +23,11 @@ scenarios!(
     parked_events_follow_a_renamed_table_and_domain_column,
 );
 
+/// A snapshot at the first normal transaction ID. It sees no row, so `recover --from` backfills the whole table.
+const EARLIEST_SNAPSHOT: &str = "3:3:";
+
 impl Scene {
-    /// Starts a relay that has no route for the events.
+    /// Starts a relay that parks every event, because none has a route. Waits until it streams and no table is pinned.
     async fn start_unrouted(&self) -> Relay {
         let routes = json!([{"match": {"aggregate_type": "other"}, "sink": "out"}]);
         let mut relay = Relay::streaming(&self.settings.clone().with("routes", routes)).await;
@@ -27,9 +36,10 @@ impl Scene {
         relay
     }
 
-    /// Inserts event `n`, and waits until the slot has passed `n` parked events.
+    /// Inserts event `n`, and waits until `n` events are parked in total and the insert is confirmed.
     async fn park(&self, n: u32) {
         self.insert(n).await;
+        // The relay may confirm one byte short of a position.
         let end = self.sql.lsn("SELECT pg_current_wal_lsn() - 1").await;
         wait_until("the event to be parked", async || {
             (listed(&self.settings, &[]).len() == n as usize).then_some(())
@@ -40,151 +50,167 @@ impl Scene {
     }
 }
 
-async fn parked_events_keep_their_order_after_a_restore(mut scene: Scene) -> Verdict {
+async fn parked_events_keep_their_order_after_a_restore(mut fixture: Scene) -> Verdict {
+    // Advance the WAL, so that event 1 is parked at a higher LSN than event 2 will have on the new server.
     for _ in 0..3 {
-        scene.run("SELECT pg_current_xact_id(), pg_switch_wal()").await;
+        fixture.run("SELECT pg_current_xact_id(), pg_switch_wal()").await;
     }
-    scene.admin(&["init"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.park(1).await;
-    scene.wait_cleaned("outbox").await;
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(1).await;
+    fixture.wait_cleaned("outbox").await;
     relay.terminate().await;
-    scene.restore().await;
-    scene.admin(&["recover"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.park(2).await;
-    let first = scene
+
+    fixture.restore().await;
+    fixture.admin(&["recover"]);
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(2).await;
+    // The outbox's fifth column is the payload.
+    let first_parked_payload = fixture
         .sql
         .value("SELECT column_values[5] FROM pgoutbox.parked ORDER BY commit_lsn, ordinal")
         .await;
-    equal(&first.unwrap(), "1")?;
+    equal(&first_parked_payload.unwrap(), "1")?;
+
     relay.terminate().await;
-    scene.insert(3).await;
-    delivers(&scene.start().await, &[1, 2, 3]).await
+    fixture.insert(3).await;
+    delivers(&fixture.start().await, &[1, 2, 3]).await
 }
 
-async fn a_backfill_omits_skipped_events(scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    let snapshot = scene.sql.value("SELECT pg_current_snapshot()").await.unwrap();
-    let mut relay = scene.start_unrouted().await;
-    scene.park(1).await;
-    parked(&scene.settings, &["skip", "--all", "--reason", "a test"]);
+async fn a_backfill_omits_skipped_events(fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    let snapshot = fixture.sql.value("SELECT pg_current_snapshot()").await.unwrap();
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(1).await;
+    parked(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
     relay.terminate().await;
-    scene.admin(&["recover", "--from", &snapshot]);
-    scene.insert(2).await;
-    delivers(&scene.start().await, &[2]).await
+    fixture.admin(&["recover", "--from", &snapshot]);
+    fixture.insert(2).await;
+    delivers(&fixture.start().await, &[2]).await
 }
 
 async fn a_skipped_event_stays_skipped_in_a_restored_and_renamed_table(
-    mut scene: Scene,
+    mut fixture: Scene,
 ) -> Verdict {
-    scene.admin(&["init"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.park(1).await;
-    parked(&scene.settings, &["skip", "--all", "--reason", "a test"]);
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(1).await;
+    parked(&fixture.settings, &["skip", "--all", "--reason", "a test"]);
     relay.terminate().await;
-    scene.restore().await;
-    scene.run(&["ALTER TABLE outbox RENAME TO events", &event("events", 2)].join(";")).await;
-    scene.set("tables", json!(["public.events"]));
-    scene.admin(&["recover"]);
-    delivers(&scene.start().await, &[2]).await
+
+    fixture.restore().await;
+    fixture.run(&["ALTER TABLE outbox RENAME TO events", &event("events", 2)].join(";")).await;
+    fixture.set("tables", json!(["public.events"]));
+    fixture.admin(&["recover"]);
+    delivers(&fixture.start().await, &[2]).await
 }
 
-async fn a_gap_is_backfilled_between_parked_and_live_events(scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.park(1).await;
-    scene.run(&[UNPUBLISH, &event("outbox", 2), PUBLISH].join(";")).await;
-    scene.park(3).await;
+async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(1).await;
+    fixture.run(&[UNPUBLISH, &event("outbox", 2), PUBLISH].join(";")).await;
+    fixture.park(3).await;
     relay.kill();
-    scene.insert(4).await;
-    delivers(&scene.start().await, &[1, 2, 3, 4]).await
+    fixture.insert(4).await;
+    delivers(&fixture.start().await, &[1, 2, 3, 4]).await
 }
 
-async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut scene: Scene) -> Verdict {
-    scene.insert(9).await;
-    scene.admin(&["init"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.park(1).await;
+/// Event 9 precedes the parked event 1 in the table, so the backfill must send it first. That also holds if a table lock
+/// makes the relay's first comparison of parked events and rows time out (55P03).
+async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut fixture: Scene) -> Verdict {
+    fixture.insert(9).await;
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(1).await;
     relay.terminate().await;
-    scene.set("mode", "table");
-    scene.admin(&["init"]);
-    scene.admin(&["recover", "--from", "3:3:"]);
-    let lock = scene.begin("LOCK outbox").await;
-    let mut relay = Relay::start(&scene.settings);
+
+    fixture.set("mode", "table");
+    fixture.admin(&["init"]);
+    fixture.admin(&["recover", "--from", EARLIEST_SNAPSHOT]);
+    let lock = fixture.begin("LOCK outbox").await;
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_for_log(&["comparing `pgoutbox.parked`", "55P03"]).await;
     lock.run("COMMIT").await;
     delivers(&relay, &[9, 1]).await
 }
 
-async fn parked_events_follow_a_renamed_table_and_domain_column(mut scene: Scene) -> Verdict {
-    scene
+async fn parked_events_follow_a_renamed_table_and_domain_column(mut fixture: Scene) -> Verdict {
+    fixture
         .run("CREATE DOMAIN document AS jsonb; ALTER TABLE outbox ALTER payload TYPE document")
         .await;
-    scene.admin(&["init"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.park(1).await;
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(1).await;
     relay.terminate().await;
-    scene
+
+    fixture
         .run("ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME TO events")
         .await;
-    scene.run(&event("events", 2).replace("payload", "body")).await;
-    scene.set("tables", json!([{"table": "public.events", "columns": {"payload": "body"}}]));
-    delivers(&scene.start().await, &[1, 2]).await
+    fixture.run(&event("events", 2).replace("payload", "body")).await;
+    fixture.set("tables", json!([{"table": "public.events", "columns": {"payload": "body"}}]));
+    delivers(&fixture.start().await, &[1, 2]).await
 }
 
-/// A table can stream while its backfill is measured, if it gets no Relation message. The state of that race is planted here.
-async fn a_parked_event_beyond_a_backfill_is_kept(scene: Scene) -> Verdict {
-    scene.fill(1).await;
-    scene.admin(&["init"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.park(1).await;
+/// A table keeps streaming while the range of its backfill is measured, unless it gets a Relation message. An event can
+/// therefore be parked beyond that range. This test writes the outcome of that race directly into the stored state.
+async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Scene) -> Verdict {
+    fixture.fill(1).await;
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start_unrouted().await;
+    fixture.park(1).await;
     relay.terminate().await;
-    scene.admin(&["recover", "--from", "3:3:"]);
+    fixture.admin(&["recover", "--from", EARLIEST_SNAPSHOT]);
+
+    // The backfill's target covers only the filler row, whose order value is 1.
     let target = json!({
         "progress": {"snapshot": "3:3:", "horizon": 0}, "range": [1, 1], "has_unordered": false, "writers_before": 3,
     });
-    scene.run(&format!(
+    // The column `resend` holds the registry. The relay trusts the row only if `epoch` is the transaction that wrote it.
+    fixture.run(&format!(
         "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint,
              resend = jsonb_set(resend, ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'target'], '{target}')
          WHERE slot LIKE '%/state'"
     )).await;
-    scene.insert(2).await;
-    delivers(&scene.start().await, &[1, 2]).await
+
+    fixture.insert(2).await;
+    delivers(&fixture.start().await, &[1, 2]).await
 }
 
-/// The queue ends with an event whose row is deleted.
-async fn a_backfill_does_not_overtake_unconfirmed_parked_events(mut scene: Scene) -> Verdict {
-    scene.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
-    scene.set("tables", json!(["public.outbox", "public.other"]));
-    scene.admin(&["init"]);
-    let mut relay = scene.start_unrouted().await;
-    scene.run("ALTER PUBLICATION $name DROP TABLE other").await;
+/// Event 1 and a later event of its key are parked but not confirmed. The later event's row is deleted, so a backfill
+/// cannot read it again. Event 2 then falls into a gap, and must not be delivered before event 1.
+async fn a_backfill_does_not_overtake_unconfirmed_parked_events(mut fixture: Scene) -> Verdict {
+    fixture.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
+    fixture.set("tables", json!(["public.outbox", "public.other"]));
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start_unrouted().await;
+
+    // Removing the other table from the publication halts the relay, which stops its confirmations.
+    fixture.run("ALTER PUBLICATION $name DROP TABLE other").await;
     relay.wait_state("halted").await;
-    scene.insert(1).await;
-    scene
-        .run(
-            &[&event("outbox", 0).replace("'0'", "'{}'"), "DELETE FROM outbox WHERE seq = 2"]
-                .join(";"),
-        )
-        .await;
-    wait_until("two parked events", async || listed(&scene.settings, &[]).get(1).cloned()).await;
+    fixture.insert(1).await;
+    let insert_unnumbered = event("outbox", 0).replace("'0'", "'{}'");
+    fixture.run(&[&insert_unnumbered, "DELETE FROM outbox WHERE seq = 2"].join(";")).await;
+    wait_until("two parked events", async || listed(&fixture.settings, &[]).get(1).cloned()).await;
     relay.kill();
-    scene
+
+    fixture
         .run(
             &["ALTER PUBLICATION $name ADD TABLE other", UNPUBLISH, &event("outbox", 2), PUBLISH]
                 .join(";"),
         )
         .await;
-    delivers(&scene.start().await, &[1, 2]).await
+    delivers(&fixture.start().await, &[1, 2]).await
 }
 
-async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut scene: Scene) -> Verdict {
-    scene.set("tables", json!(["public.outbox*"]));
-    scene.admin(&["init"]);
-    scene.insert(1).await;
-    scene.run(&["ALTER TABLE outbox RENAME TO outbox_2", &event("outbox_2", 2)].join(";")).await;
-    let _relay = scene.start_unrouted().await;
-    wait_until("two parked events", async || listed(&scene.settings, &[]).get(1).cloned()).await;
-    equal(&scene.sql.rows("SELECT DISTINCT unit_hash FROM pgoutbox.parked").await.len(), &1)
+async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut fixture: Scene) -> Verdict {
+    fixture.set("tables", json!(["public.outbox*"]));
+    fixture.admin(&["init"]);
+    fixture.insert(1).await;
+    fixture.run(&["ALTER TABLE outbox RENAME TO outbox_2", &event("outbox_2", 2)].join(";")).await;
+    let _relay = fixture.start_unrouted().await;
+    wait_until("two parked events", async || listed(&fixture.settings, &[]).get(1).cloned()).await;
+
+    // `unit_hash` is the hash of a parked event's ordering key.
+    equal(&fixture.sql.rows("SELECT DISTINCT unit_hash FROM pgoutbox.parked").await.len(), &1)
 }

@@ -1,4 +1,7 @@
-//! A private server with an outbox of numbered events, relayed to standard output.
+//! Provides the fixture of the progress tests: a private PostgreSQL server with an outbox, relayed to standard output.
+//!
+//! Event `n` has the payload `n`. All numbered events belong to one aggregate, so their order can be checked.
+//! A *scenario* is a test body that can also be run with a *fault*: a sabotage that must make it fail.
 
 use std::fmt::Debug;
 
@@ -9,28 +12,33 @@ use crate::support::{
     versions_of, wait_until,
 };
 
-/// A violated guarantee. Any other failure panics, so that it cannot pass for the effect of a fault.
+/// The result of a scenario, in which `Err` describes a violated guarantee. Any other failure panics, so that it cannot
+/// be mistaken for the effect of a fault.
 pub(super) type Verdict = Result<(), String>;
 
+/// Removes the outbox from the publication, so that later inserts form a gap. `Fixture::run_sql` replaces `$name`.
 pub(super) const UNPUBLISH: &str = "ALTER PUBLICATION $name DROP TABLE outbox";
 pub(super) const PUBLISH: &str = "ALTER PUBLICATION $name ADD TABLE outbox";
 
 pub(super) struct Scene {
     pub(super) settings: Settings,
+    /// The administrator's connection to the test database.
     pub(super) sql: Sql,
     pub(super) database: Database,
     pub(super) postgres: PrivatePostgres,
 }
 
+/// Runs `scenario` with a new fixture, on the PostgreSQL versions that its `name` selects.
+/// Asserts that it succeeds without a `fault`, and fails with one.
 pub(super) async fn run(
     name: &str,
     fault: Option<&'static str>,
     scenario: impl AsyncFn(Scene) -> Verdict,
 ) {
     for server in versions_of(name, Server::BOTH) {
-        let mut scene = Scene::new(server).await;
-        scene.settings.sabotage = fault;
-        let verdict = scenario(scene).await;
+        let mut fixture = Scene::new(server).await;
+        fixture.settings.sabotage = fault;
+        let verdict = scenario(fixture).await;
         assert_eq!(
             verdict.is_ok(),
             fault.is_none(),
@@ -40,11 +48,13 @@ pub(super) async fn run(
 }
 
 impl Scene {
+    /// Starts a server and creates an outbox that can be streamed or polled. The caller runs `pgoutbox init`.
     pub(super) async fn new(server: Server) -> Self {
         let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
         let database = Database::create_on(&postgres.cluster(), "progress").await;
         database.create_outbox().await;
         let sql = database.connect().await;
+        // Rows are backdated by a day, so that retention deletes them as soon as they are processed.
         sql.run(
             "ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 DEFAULT pg_current_xact_id(),
                  ALTER created_at SET DEFAULT now() - interval '1 day'",
@@ -59,13 +69,13 @@ impl Scene {
         self.settings = self.settings.clone().with(&format!("source.postgres.{key}"), value);
     }
 
-    /// Polls by `processed_at`.
+    /// Replaces the `xid` column with the status column `processed_at`, and selects polling.
     pub(super) async fn use_status_column(&mut self) {
         self.run("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
         self.set("mode", "table");
     }
 
-    /// An independent relay on the same tables.
+    /// Returns the settings of an independent relay on the same tables, with its own slot and publication.
     pub(super) fn second_relay(&self) -> Settings {
         let settings = self.settings.clone().with_free_http_port();
         settings
@@ -73,7 +83,7 @@ impl Scene {
             .with("source.postgres.publication", "second")
     }
 
-    /// Sends 20 events per second, five at a time.
+    /// Returns settings that limit the relay to 20 events per second, and its window to five events.
     pub(super) fn throttled(&self) -> Settings {
         self.settings
             .clone()
@@ -81,7 +91,7 @@ impl Scene {
             .with("source.postgres.window", json!({"events": 5}))
     }
 
-    /// `$name` stands for the relay's role, slot and publication.
+    /// Runs SQL as the administrator. `$name` stands for the name of the database and of the relay's role, slot and publication.
     pub(super) async fn run(&self, statements: &str) {
         self.sql.run(&statements.replace("$name", self.database.name())).await;
     }
@@ -90,7 +100,7 @@ impl Scene {
         self.run(&event("outbox", n)).await;
     }
 
-    /// Inserts events of another key, which [`numbers`] ignores.
+    /// Inserts unnumbered events of another key, which `delivered_numbers` ignores.
     pub(super) async fn fill(&self, rows: u32) {
         self.run(&format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
@@ -99,19 +109,23 @@ impl Scene {
         .await;
     }
 
-    /// Leaves a transaction open after these statements.
+    /// Runs `statements` in a transaction on a new connection, and returns the connection with the transaction still open.
     pub(super) async fn begin(&self, statements: &str) -> Sql {
         let sql = self.database.connect().await;
         sql.run(&format!("BEGIN; {statements}")).await;
         sql
     }
 
+    /// Waits until `condition`, a boolean SQL expression or query, is true.
     pub(super) async fn wait_for(&self, condition: &str) {
         let query = format!("SELECT WHERE ({condition})");
         wait_until(condition, async || self.sql.rows(&query).await.pop()).await;
     }
 
-    /// Waits for a condition on the JSON values `checkpoint` and `registry` of every relay.
+    /// Waits until an SQL condition holds for the stored state of every relay. The condition can read two JSON values:
+    ///
+    /// - `checkpoint`, from the column `polled`, holds the progress and the read cursors.
+    /// - `registry`, from the column `resend`, holds one entry per table, which has a `pin` while the table is pinned.
     pub(super) async fn wait_for_state(&self, condition: &str) {
         self.wait_for(&format!(
             "SELECT bool_and({condition}) FROM (
@@ -119,7 +133,8 @@ impl Scene {
         )).await;
     }
 
-    /// Runs a command as the administrator, and returns whether it succeeded, with its output.
+    /// Runs the `pgoutbox` subcommand and arguments in `words` with the administrator's URL.
+    /// Returns whether it succeeded, and its standard output followed by its standard error.
     pub(super) fn try_as(&self, settings: &Settings, words: &[&str]) -> (bool, String) {
         let url = self.postgres.cluster().url(self.database.name());
         let output = Relay::command(settings, words[0], &[&words[1..], &["--url", &url]].concat());
@@ -129,17 +144,19 @@ impl Scene {
         )
     }
 
+    /// Runs a `pgoutbox` subcommand with the administrator's URL and the fixture's settings, and asserts that it succeeds.
     #[track_caller]
     pub(super) fn admin(&self, words: &[&str]) {
         let (is_ok, output) = self.try_as(&self.settings, words);
         assert!(is_ok, "{words:?}: {output}");
     }
 
+    /// Starts a relay, and waits until it reports the state `streaming`.
     pub(super) async fn start(&self) -> Relay {
         Relay::streaming(&self.settings).await
     }
 
-    /// Cleans as the relay, and returns the numbers that remain in `table`.
+    /// Runs `pgoutbox clean` with the relay's role, and returns the numbers of the events that remain in `table`.
     pub(super) async fn clean(&self, table: &str) -> Vec<u32> {
         self.run("GRANT DELETE ON ALL TABLES IN SCHEMA public TO $name").await;
         Relay::follow(&self.settings, "pgoutbox clean --keep 1h");
@@ -147,6 +164,7 @@ impl Scene {
         rows.iter().map(|row| row[0].as_ref().unwrap().parse().unwrap()).collect()
     }
 
+    /// Repeats `pgoutbox clean` until `table` is empty, which proves that all its rows counted as processed.
     pub(super) async fn wait_cleaned(&self, table: &str) {
         wait_until("every row to be published", async || {
             self.clean(table).await.is_empty().then_some(())
@@ -166,7 +184,7 @@ impl Scene {
         .await;
     }
 
-    /// Continues on a new server with a dump of the database.
+    /// Restores a dump of the database on a new server, and points `sql`, `postgres` and the settings at that server.
     pub(super) async fn restore(&mut self) {
         let postgres = PrivatePostgres::start(Server::Newest, &[]).await;
         let name = self.database.name();
@@ -174,6 +192,7 @@ impl Scene {
         let dump = tempfile::NamedTempFile::new().unwrap();
         let role = format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD 'relay'");
         cluster.connect("postgres").await.run(&role).await;
+
         run_to_end(
             postgres_client("pg_dump")
                 .args(["-Cd", &self.postgres.cluster().url(name), "-f"])
@@ -182,47 +201,57 @@ impl Scene {
         run_to_end(
             postgres_client("psql").args(["-Xqd", &cluster.url("postgres"), "-f"]).arg(dump.path()),
         );
+
         self.sql = cluster.connect(name).await;
         self.postgres = postgres;
         self.set("url", self.database.relay_url_at(cluster.port()));
     }
 }
 
-/// The statement that inserts event `n`. All such events share one aggregate.
+/// Returns the statement that inserts event `n` into `table`.
 pub(super) fn event(table: &str, n: u32) -> String {
     format!(
         "INSERT INTO {table} (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'a', 'happened', '{n}')"
     )
 }
 
-/// The statement that emits event `n` as a logical message.
+/// Returns the statement that emits event `n` as a logical message.
 pub(super) fn message(n: u32) -> String {
     let content = json!({"aggregate_type": "order", "aggregate_id": "a", "payload": n});
     format!("SELECT pg_logical_emit_message(true, 'outbox', '{content}')")
 }
 
-/// The statement that consumes all transaction IDs up to `xid`.
+/// Returns the statement that consumes all transaction IDs up to `xid`.
 pub(super) fn advance_xid(xid: u32) -> String {
     format!("DO $$ BEGIN WHILE pg_current_xact_id() < '{xid}' LOOP COMMIT; END LOOP; END $$")
 }
 
-/// The delivered events, including duplicates.
+/// Returns the numbers of the events that `relay` has printed, in order and including duplicates.
 pub(super) fn numbers(relay: &Relay) -> Vec<u32> {
     relay.printed().iter().filter_map(|event| event["payload"].as_str()?.parse().ok()).collect()
 }
 
-/// Waits for the last expected event, then compares the first deliveries.
+/// Waits for the last event of `expected`, and checks that exactly these events were delivered, in this order.
+/// Only the first delivery of each event counts.
 pub(super) async fn delivers(relay: &Relay, expected: &[u32]) -> Verdict {
     let last = expected.last().unwrap();
-    let all = wait_until(&format!("event {last}"), async || {
-        Some(numbers(relay)).filter(|all| all.contains(last))
+    let delivered = wait_until(&format!("event {last}"), async || {
+        let delivered = numbers(relay);
+        delivered.contains(last).then_some(delivered)
     })
     .await;
-    let firsts = all.iter().enumerate().filter(|(index, n)| !all[..*index].contains(n));
-    equal(&*firsts.map(|(_, n)| *n).collect::<Vec<_>>(), expected)
+
+    let mut first_deliveries: Vec<u32> = Vec::new();
+    for n in delivered {
+        if !first_deliveries.contains(&n) {
+            first_deliveries.push(n);
+        }
+    }
+    equal(first_deliveries.as_slice(), expected)
         .map_err(|error| format!("{error}\n{}", relay.log()))
 }
 
+/// Compares like `assert_eq!`, but returns a difference as an `Err` instead of panicking.
 pub(super) fn equal<T: PartialEq<U> + Debug + ?Sized, U: Debug + ?Sized>(
     found: &T,
     expected: &U,
