@@ -1,4 +1,6 @@
-//! Delivery receipts, and `audit`, `trace` and `wait` (docs/receipts.md).
+//! Tests delivery receipts, and the commands `audit`, `trace` and `wait` (docs/receipts.md).
+//!
+//! This file holds the fixture that the submodules share.
 
 mod audit;
 mod background;
@@ -11,47 +13,63 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-/// An outbox with serial IDs, whose relay prints orders and drops audit events.
+/// An outbox with serial IDs, and the settings of its relay. The relay prints events of the type `order`, and drops those
+/// of the type `audit`. Other types have no route, so they are parked.
 struct Outbox {
     database: Database,
     settings: Settings,
 }
 
 impl Outbox {
-    /// `columns` and `rest` complete the table's definition.
-    async fn create(server: Server, columns: &str, rest: &str) -> Self {
-        Self::create_in(Database::create(server, "receipts").await, columns, rest).await
+    /// Creates a database and its outbox table, without running `init`. `extra_columns` is empty or starts with a comma,
+    /// and `table_options` follows the column list, as `PARTITION BY` does.
+    async fn create(server: Server, extra_columns: &str, table_options: &str) -> Self {
+        Self::create_in(Database::create(server, "receipts").await, extra_columns, table_options)
+            .await
     }
 
-    async fn create_in(database: Database, columns: &str, rest: &str) -> Self {
+    /// Creates an outbox that has only the standard columns and no primary key, without running `init`.
+    async fn uninitialized(server: Server) -> Self {
+        Self::create(server, "", "").await
+    }
+
+    /// Creates the outbox table in an existing database. The other parameters are those of `create_with_ddl`.
+    async fn create_in(database: Database, extra_columns: &str, table_options: &str) -> Self {
         let routes = json!([{"sink": "out", "match": {"event_type": "order"}}, {"drop": true, "match": {"event_type": "audit"}}]);
         let settings =
             Settings::stdout(&database).with("routes", routes).with("monitor.interval", "200ms");
         let this = Self { database, settings };
-        this.run(&format!("CREATE TABLE outbox (id bigserial, {COLUMNS}{columns}) {rest}")).await;
+        this.run(&format!(
+            "CREATE TABLE outbox (id bigserial, {COLUMNS}{extra_columns}) {table_options}"
+        ))
+        .await;
         this
     }
 
+    /// Creates an outbox with a primary key, and runs `init`.
     async fn new(server: Server) -> Self {
         let this = Self::create(server, ", PRIMARY KEY (id)", "").await;
         this.init().await;
         this
     }
 
+    /// Runs `pgoutbox init`, and allows the relay's role to delete rows.
     async fn init(&self) {
         Relay::init(&self.settings, &self.database.admin_url());
         self.run("GRANT DELETE ON outbox TO $name").await;
     }
 
+    /// Sets a key of `source.postgres`.
     fn set(&mut self, key: &str, value: impl Into<Value>) {
         self.settings = self.settings.clone().with(&format!("source.postgres.{key}"), value);
     }
 
-    /// `$name` stands for the relay's role, slot and publication.
+    /// Runs SQL as the administrator. `$name` stands for the relay's role, slot and publication.
     async fn run(&self, statements: &str) {
         self.database.sql().run(&statements.replace("$name", self.database.name())).await;
     }
 
+    /// Returns the query's single value as text, or an empty string if there is none.
     async fn value(&self, query: &str) -> String {
         self.database.sql().value(query).await.unwrap_or_default()
     }
@@ -60,7 +78,8 @@ impl Outbox {
         self.run(&row("outbox", id, event_type, key)).await;
     }
 
-    /// The exit code, and both outputs.
+    /// Runs `pgoutbox` with the space-separated arguments in `line`. Returns its exit code, and its standard output
+    /// followed by its standard error.
     fn command(&self, line: &str) -> (i32, String) {
         let words: Vec<_> = line.split(' ').collect();
         let output =
@@ -71,6 +90,7 @@ impl Outbox {
         )
     }
 
+    /// Runs a command, and asserts that it exits with `code` and prints all of `words`.
     #[track_caller]
     fn says(&self, line: &str, code: i32, words: &[&str]) {
         let (found, text) = self.command(line);
@@ -80,13 +100,15 @@ impl Outbox {
         );
     }
 
+    /// Runs a command with `--json`, and parses the JSON value at the start of its output. An error message may follow it.
     #[track_caller]
     fn json(&self, line: &str) -> Value {
-        let text = self.command(&format!("{line} --json")).1;
+        let (_, text) = self.command(&format!("{line} --json"));
         let first = serde_json::Deserializer::from_str(&text).into_iter().next();
         first.and_then(Result::ok).unwrap_or_else(|| panic!("`{line}`: {text}"))
     }
 
+    /// Returns the state that `pgoutbox trace` reports for an event, such as `delivered` or `parked`.
     #[track_caller]
     fn state(&self, id: u32) -> Value {
         self.json(&format!("trace {id}"))["events"][0]["state"].clone()
@@ -95,6 +117,8 @@ impl Outbox {
     /// Waits until the stored progress of every shard covers all rows.
     async fn wait_published(&self) {
         let xid = self.value("SELECT max(xid) FROM outbox").await;
+        // In each state row, `polled` holds the progress, which must see the newest transaction. `resend` holds the
+        // entries of the tables, of which none may be pinned.
         let query = format!(
             "SELECT bool_and(pg_visible_in_snapshot('{xid}', (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
                              AND NOT jsonb_path_exists(resend, '$.tables.*.pin'))
@@ -113,7 +137,8 @@ impl Outbox {
         .await;
     }
 
-    /// Inserts a row that counts as published, but that no relay reads. A polled `table` must have a published row.
+    /// Inserts a row that counts as processed but has no receipt, because it copies the table's oldest `xid` and no relay
+    /// reads it. A polled `table` must have a processed row.
     async fn insert_missed(&self, table: &str, id: u32) {
         self.run(&format!(
             "INSERT INTO {table} (id, payload, xid) SELECT {id}, '{id}', min(xid) FROM {table}"
@@ -121,7 +146,7 @@ impl Outbox {
         .await;
     }
 
-    /// The IDs that `pgoutbox audit` lists.
+    /// Returns the IDs of the processed rows without a receipt that `pgoutbox audit` lists.
     fn unaccounted(&self) -> Vec<String> {
         let audit = self.json("audit");
         audit["unaccounted"]
@@ -132,13 +157,12 @@ impl Outbox {
             .collect()
     }
 
-    /// Cleans until only the rows with these IDs remain.
+    /// Repeats `pgoutbox clean` until only the rows in `remaining` are left. It lists ascending IDs, separated by spaces.
     async fn wait_cleaned(&self, remaining: &str) {
         wait_until(&format!("only the rows `{remaining}` to remain"), async || {
             self.says("clean --keep 1ms", 0, &[]);
-            (self.value("SELECT string_agg(id::text, ' ' ORDER BY id) FROM outbox").await
-                == remaining)
-                .then_some(())
+            let ids = self.value("SELECT string_agg(id::text, ' ' ORDER BY id) FROM outbox").await;
+            (ids == remaining).then_some(())
         })
         .await;
     }
@@ -148,6 +172,7 @@ const COLUMNS: &str =
     "aggregate_type text DEFAULT 'order', aggregate_id text, type text DEFAULT 'order', payload text,
     created_at timestamptz NOT NULL DEFAULT now(), xid xid8 DEFAULT pg_current_xact_id()";
 
+/// Returns the statement that inserts one event, whose payload is its ID.
 fn row(table: &str, id: u32, event_type: &str, key: &str) -> String {
     format!(
         "INSERT INTO {table} (id, type, aggregate_id, payload) VALUES ({id}, '{event_type}', '{key}', '{id}')"

@@ -1,8 +1,13 @@
-//! Progress is valid only on the server that it was read from.
+//! Tests that the relay trusts progress only on the server where it was recorded. Progress consists of transaction IDs,
+//! which mean other transactions after a failover or a restore.
+//!
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
+//! and all numbered events belong to one aggregate.
 
 use super::scene::{Scene, Verdict, advance_xid, delivers, equal, event};
 use crate::support::{Proxy, Refusal, free_port};
 
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
 scenarios!(
     a_lagging_standby_gets_no_progress_from_memory unless "ignore_incarnation",
     restored_state_has_published_nothing unless "trust_copies",
@@ -10,68 +15,82 @@ scenarios!(
     edited_state_halts_until_it_is_accepted,
 );
 
-async fn a_lagging_standby_gets_no_progress_from_memory(mut scene: Scene) -> Verdict {
-    let port = free_port();
-    let name = scene.database.name().to_owned();
-    scene.set("mode", "table");
-    scene.admin(&["init"]);
-    let hosts = format!(",127.0.0.1:{port}/{name}");
-    scene.set(
-        "url",
-        scene.database.relay_url().strip_suffix(&format!("/{name}")).unwrap().to_owned() + &hosts,
-    );
-    let relay = scene.start().await;
-    let standby = scene.postgres.start_standby(&[]).await;
+async fn a_lagging_standby_gets_no_progress_from_memory(mut fixture: Scene) -> Verdict {
+    let failover_port = free_port();
+    let name = fixture.database.name().to_owned();
+    fixture.set("mode", "table");
+    fixture.admin(&["init"]);
+
+    // The relay's URL gets a second host, on which nothing listens until the failover.
+    let second_host = format!(",127.0.0.1:{failover_port}/{name}");
+    let first_host =
+        fixture.database.relay_url().strip_suffix(&format!("/{name}")).unwrap().to_owned();
+    fixture.set("url", first_host + &second_host);
+    let relay = fixture.start().await;
+
+    // The servers diverge. On the promoted standby, event 2 has a transaction ID below 2000, and event 3 one above 4000.
+    let standby = fixture.postgres.start_standby(&[]).await;
     standby.promote().await;
     let promoted = standby.cluster().connect(&name).await;
     for statement in [event("outbox", 2), advance_xid(4000), event("outbox", 3)] {
         promoted.run(&statement).await;
     }
-    scene.run(&advance_xid(2000)).await;
-    scene.insert(1).await;
+
+    // On the old primary, the relay's progress passes 2000, which would wrongly cover event 2 after the failover.
+    fixture.run(&advance_xid(2000)).await;
+    fixture.insert(1).await;
     delivers(&relay, &[1]).await?;
-    let _proxy = Proxy::start_at(port, standby.cluster().port()).await;
-    scene.postgres.kill();
+
+    let _proxy = Proxy::start_at(failover_port, standby.cluster().port()).await;
+    fixture.postgres.kill();
     delivers(&relay, &[1, 2, 3]).await
 }
 
-/// The second restore repeats every OID of the first.
-async fn restored_state_has_published_nothing(mut scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    scene.restore().await;
-    scene.run(&advance_xid(2000)).await;
-    scene.admin(&["recover", "--skip"]);
-    scene.insert(1).await;
-    scene.restore().await;
-    equal(&scene.clean("outbox").await, &[1])?;
-    Refusal::of(&scene.settings, &[]).await.says(1, &["a copy of the database", "1 row"]);
-    scene.admin(&["recover"]);
-    scene.insert(2).await;
-    delivers(&scene.start().await, &[1, 2]).await
+/// The database is restored twice, because the second restore repeats every OID of the first. The relay must detect
+/// the copy even then.
+async fn restored_state_has_published_nothing(mut fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    fixture.restore().await;
+    // Store progress that is ahead of the next server's transaction IDs.
+    fixture.run(&advance_xid(2000)).await;
+    fixture.admin(&["recover", "--skip"]);
+    fixture.insert(1).await;
+
+    fixture.restore().await;
+    equal(&fixture.clean("outbox").await, &[1])?;
+    Refusal::of(&fixture.settings, &[]).await.says(1, &["a copy of the database", "1 row"]);
+    fixture.admin(&["recover"]);
+    fixture.insert(2).await;
+    delivers(&fixture.start().await, &[1, 2]).await
 }
 
-async fn a_skipped_row_with_a_foreign_xid_stays_skipped(mut scene: Scene) -> Verdict {
-    scene.run(&[&event("outbox", 1), "UPDATE outbox SET xid = '2000'"].join(";")).await;
-    scene.set("mode", "table");
-    scene.admin(&["init", "--existing", "skip"]);
-    scene.run(&advance_xid(2001)).await;
-    scene.insert(2).await;
-    delivers(&scene.start().await, &[2]).await
+/// The skipped row has the `xid` 2000, as if from another server. It must not be sent when this server passes that ID.
+async fn a_skipped_row_with_a_foreign_xid_stays_skipped(mut fixture: Scene) -> Verdict {
+    fixture.run(&[&event("outbox", 1), "UPDATE outbox SET xid = '2000'"].join(";")).await;
+    fixture.set("mode", "table");
+    fixture.admin(&["init", "--existing", "skip"]);
+    fixture.run(&advance_xid(2001)).await;
+    fixture.insert(2).await;
+    delivers(&fixture.start().await, &[2]).await
 }
 
-async fn edited_state_halts_until_it_is_accepted(scene: Scene) -> Verdict {
-    scene.insert(1).await;
-    scene.admin(&["init"]);
-    scene.insert(2).await;
-    scene.run("VACUUM (FULL, FREEZE) pgoutbox.relay").await;
-    scene.admin(&["init"]);
-    scene.run("UPDATE pgoutbox.relay SET timeline = timeline").await;
-    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &["or a manual edit"]);
+async fn edited_state_halts_until_it_is_accepted(fixture: Scene) -> Verdict {
+    fixture.insert(1).await;
+    fixture.admin(&["init"]);
+    fixture.insert(2).await;
+
+    // VACUUM FULL is not an edit, so `init` still succeeds. An UPDATE is one, even if it changes no value.
+    fixture.run("VACUUM (FULL, FREEZE) pgoutbox.relay").await;
+    fixture.admin(&["init"]);
+    fixture.run("UPDATE pgoutbox.relay SET timeline = timeline").await;
+    let refusal = Refusal::of(&fixture.settings, &[]).await.says(1, &["or a manual edit"]);
+
+    // The fix offers to send both rows, or to trust the state with `--accept` and send only event 2.
     assert!(
         refusal.fix.contains("send 2 rows: ") && refusal.fix.ends_with("send 1 row"),
         "{refusal:?}"
     );
     assert!(refusal.fix.contains("`--accept`"), "{refusal:?}");
-    scene.admin(&["recover", "--accept"]);
-    delivers(&scene.start().await, &[2]).await
+    fixture.admin(&["recover", "--accept"]);
+    delivers(&fixture.start().await, &[2]).await
 }

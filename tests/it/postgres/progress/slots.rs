@@ -1,10 +1,18 @@
-//! Slots that are replaced, drained or kept.
+//! Tests that no event is lost when a slot is replaced, when the relay switches to polling, or when `recover` runs.
+//!
+//! Before it polls, a relay *drains* its slot: it delivers the events that the slot still holds. A slot is *adopted* if
+//! it existed before `init`.
+//!
+//! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
+//! and all numbered events belong to one aggregate.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 
 use serde_json::json;
 
 use super::scene::{Scene, Verdict, delivers, equal, event, message};
 use crate::support::{Refusal, Relay};
 
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
 scenarios!(
     a_slot_recreated_after_a_crash_is_backfilled unless "trust_slot",
     a_switch_to_polling_drains_the_slot unless "drop_undrained",
@@ -17,94 +25,107 @@ scenarios!(
 
 const CREATE_SLOT: &str = "SELECT pg_create_logical_replication_slot('$name', 'pgoutput')";
 
-async fn a_slot_recreated_after_a_crash_is_backfilled(scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    let mut relay = scene.start().await;
-    scene.fill(1).await;
+async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    let mut relay = fixture.start().await;
+    fixture.fill(1).await;
     relay.wait_printed(1).await;
     relay.kill();
-    scene.insert(1).await;
-    scene.database.drop_slots().await;
-    scene.run(CREATE_SLOT).await;
-    let (is_droppable, _) = scene.try_as(&scene.settings, &["drop", "--dry-run"]);
-    scene.insert(2).await;
-    let mut relay = scene.start().await;
+
+    // The new slot starts after event 1. `drop` must refuse to remove the relay while that row is unprocessed.
+    fixture.insert(1).await;
+    fixture.database.drop_slots().await;
+    fixture.run(CREATE_SLOT).await;
+    let (is_droppable, _) = fixture.try_as(&fixture.settings, &["drop", "--dry-run"]);
+    fixture.insert(2).await;
+    let mut relay = fixture.start().await;
     delivers(&relay, &[1, 2]).await?;
     assert!(!is_droppable);
+
+    // The status keeps reporting the replaced slot until an operator acknowledges it with `recover`.
     relay
-        .wait_status("the replaced slot", |it| {
-            it["monitor"]["gaps"].to_string().contains("acknowledge")
+        .wait_status("the replaced slot", |status| {
+            status["monitor"]["gaps"].to_string().contains("acknowledge")
         })
         .await;
-    scene.admin(&["recover"]);
-    relay.wait_status("no gap", |it| it["monitor"]["gaps"] == json!([])).await;
+    fixture.admin(&["recover"]);
+    relay.wait_status("no gap", |status| status["monitor"]["gaps"] == json!([])).await;
     Ok(())
 }
 
-async fn a_switch_to_polling_drains_the_slot(mut scene: Scene) -> Verdict {
-    scene.run("ALTER TABLE outbox DROP xid").await;
-    scene.admin(&["init"]);
-    scene.run(&[&event("outbox", 1), "DELETE FROM outbox", &event("outbox", 2)].join(";")).await;
-    scene.run("ALTER TABLE outbox ADD xid xid8, ALTER xid SET DEFAULT pg_current_xact_id()").await;
-    scene.set("mode", "table");
-    scene.admin(&["init"]);
-    let relay = scene.start().await;
-    scene.wait_for("NOT EXISTS (TABLE pg_replication_slots)").await;
-    scene.insert(3).await;
+/// The row of event 1 is deleted, so only the slot can deliver that event.
+async fn a_switch_to_polling_drains_the_slot(mut fixture: Scene) -> Verdict {
+    fixture.run("ALTER TABLE outbox DROP xid").await;
+    fixture.admin(&["init"]);
+    fixture.run(&[&event("outbox", 1), "DELETE FROM outbox", &event("outbox", 2)].join(";")).await;
+    fixture
+        .run("ALTER TABLE outbox ADD xid xid8, ALTER xid SET DEFAULT pg_current_xact_id()")
+        .await;
+    fixture.set("mode", "table");
+    fixture.admin(&["init"]);
+    let relay = fixture.start().await;
+    fixture.wait_for("NOT EXISTS (TABLE pg_replication_slots)").await;
+    fixture.insert(3).await;
     delivers(&relay, &[1, 2, 3]).await
 }
 
-async fn undelivered_messages_survive_recover_and_a_refused_switch(mut scene: Scene) -> Verdict {
-    let polling = scene.settings.clone().with("source.postgres.mode", "table");
-    scene.set("messages", json!([{"prefix": "outbox"}]));
-    scene.admin(&["init"]);
-    scene.run(&[&message(1), "ALTER PUBLICATION $name OWNER TO $name"].join(";")).await;
-    scene.admin(&["recover"]);
+/// Logical messages exist only in the slot. `recover` must keep the slot, and a polling relay that is not configured for
+/// the messages must refuse to start.
+async fn undelivered_messages_survive_recover_and_a_refused_switch(mut fixture: Scene) -> Verdict {
+    let polling = fixture.settings.clone().with("source.postgres.mode", "table");
+    fixture.set("messages", json!([{"prefix": "outbox"}]));
+    fixture.admin(&["init"]);
+    fixture.run(&[&message(1), "ALTER PUBLICATION $name OWNER TO $name"].join(";")).await;
+    fixture.admin(&["recover"]);
     Refusal::of(&polling, &[]).await.says(1, &["must be drained"]);
-    let relay = scene.start().await;
-    scene.run(&message(2)).await;
+    let relay = fixture.start().await;
+    fixture.run(&message(2)).await;
     delivers(&relay, &[1, 2]).await
 }
 
-async fn an_adopted_slot_is_drained_before_polling(mut scene: Scene) -> Verdict {
-    scene.run(CREATE_SLOT).await;
-    scene.insert(1).await;
-    scene.admin(&["init"]);
-    scene.set("mode", "table");
-    scene.admin(&["init"]);
-    equal(&scene.clean("outbox").await, &[1])?;
-    scene.insert(2).await;
-    delivers(&scene.start().await, &[1, 2]).await
+async fn an_adopted_slot_is_drained_before_polling(mut fixture: Scene) -> Verdict {
+    fixture.run(CREATE_SLOT).await;
+    fixture.insert(1).await;
+    fixture.admin(&["init"]);
+    fixture.set("mode", "table");
+    fixture.admin(&["init"]);
+    equal(&fixture.clean("outbox").await, &[1])?;
+    fixture.insert(2).await;
+    delivers(&fixture.start().await, &[1, 2]).await
 }
 
-async fn recover_replaces_an_earlier_request(scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    scene.insert(1).await;
-    let snapshot = scene.sql.value("SELECT pg_current_snapshot()").await.unwrap();
-    scene.insert(2).await;
-    let id = scene.sql.value("SELECT id FROM outbox WHERE seq = 2").await.unwrap();
-    scene.admin(&["recover", "--without", &id]);
-    scene.admin(&["recover", "--skip"]);
-    scene.admin(&["recover", "--from", &snapshot]);
-    scene.insert(3).await;
-    delivers(&Relay::start(&scene.settings), &[2, 3]).await
+async fn recover_replaces_an_earlier_request(fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    fixture.insert(1).await;
+    let snapshot = fixture.sql.value("SELECT pg_current_snapshot()").await.unwrap();
+    fixture.insert(2).await;
+    let id = fixture.sql.value("SELECT id FROM outbox WHERE seq = 2").await.unwrap();
+
+    // The first two requests omit event 2. The last one includes it, and must prevail.
+    fixture.admin(&["recover", "--without", &id]);
+    fixture.admin(&["recover", "--skip"]);
+    fixture.admin(&["recover", "--from", &snapshot]);
+    fixture.insert(3).await;
+    delivers(&Relay::start(&fixture.settings), &[2, 3]).await
 }
 
-async fn recover_refuses_to_exclude_an_ambiguous_id(mut scene: Scene) -> Verdict {
-    scene.run("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
-    scene.set("tables", json!(["public.outbox*"]));
-    scene.admin(&["init"]);
-    scene.run(&[&event("outbox", 1), "INSERT INTO outbox_2 TABLE outbox"].join(";")).await;
-    let id = scene.sql.value("SELECT id FROM outbox").await.unwrap();
-    let (is_ok, output) = scene.try_as(&scene.settings, &["recover", "--without", &id]);
-    equal(&(is_ok, output.contains("`public.outbox_2`")), &(false, true))
+async fn recover_refuses_to_exclude_an_ambiguous_id(mut fixture: Scene) -> Verdict {
+    fixture.run("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
+    fixture.set("tables", json!(["public.outbox*"]));
+    fixture.admin(&["init"]);
+    fixture.run(&[&event("outbox", 1), "INSERT INTO outbox_2 TABLE outbox"].join(";")).await;
+    let id = fixture.sql.value("SELECT id FROM outbox").await.unwrap();
+    let (is_ok, output) = fixture.try_as(&fixture.settings, &["recover", "--without", &id]);
+    let names_second_table = output.contains("`public.outbox_2`");
+    equal(&(is_ok, names_second_table), &(false, true))
 }
 
-async fn recover_from_a_later_snapshot_does_not_overtake_the_slot(scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    scene.insert(1).await;
-    let snapshot = scene.sql.value("SELECT pg_current_snapshot()").await.unwrap();
-    scene.insert(2).await;
-    scene.admin(&["recover", "--from", &snapshot]);
-    delivers(&scene.start().await, &[1, 2]).await
+/// The snapshot selects only event 2 for the backfill, but event 1 is still in the slot and must come first.
+async fn recover_from_a_later_snapshot_does_not_overtake_the_slot(fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    fixture.insert(1).await;
+    let snapshot = fixture.sql.value("SELECT pg_current_snapshot()").await.unwrap();
+    fixture.insert(2).await;
+    fixture.admin(&["recover", "--from", &snapshot]);
+    delivers(&fixture.start().await, &[1, 2]).await
 }

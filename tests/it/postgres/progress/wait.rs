@@ -1,4 +1,4 @@
-//! `wait` never succeeds early, and names the cause of a timeout.
+//! Tests that `pgoutbox wait` never succeeds before the rows are processed, and names the cause of a timeout.
 
 use serde_json::json;
 
@@ -7,39 +7,46 @@ use crate::support::{Relay, Settings, free_port, wait_until};
 
 scenarios!(an_update_or_a_rename_delivers_nothing, a_timeout_names_its_cause);
 
-async fn an_update_or_a_rename_delivers_nothing(mut scene: Scene) -> Verdict {
-    scene.use_status_column().await;
-    scene.admin(&["init"]);
-    scene.insert(1).await;
+/// No relay runs, so `wait` must time out, although updates keep giving the row a new `xmin`.
+async fn an_update_or_a_rename_delivers_nothing(mut fixture: Scene) -> Verdict {
+    fixture.use_status_column().await;
+    fixture.admin(&["init"]);
+    fixture.insert(1).await;
+
+    // The first pass keeps the order column `seq`, since a bare SELECT does nothing. The second runs without that column.
     for change in ["SELECT", "ALTER TABLE outbox DROP seq"] {
-        scene.run(change).await;
-        let mut wait = Relay::start_command(&scene.settings, "wait", &["--timeout", "1s"]);
+        fixture.run(change).await;
+        let mut wait = Relay::start_command(&fixture.settings, "wait", &["--timeout", "1s"]);
         while wait.ended().is_none() {
-            scene.run("UPDATE outbox SET type = type; SELECT pg_sleep(0.02)").await;
+            fixture.run("UPDATE outbox SET type = type; SELECT pg_sleep(0.02)").await;
         }
         equal(&wait.whole_log().contains("timed out"), &true)?;
     }
-    scene.run("ALTER TABLE outbox RENAME TO renamed").await;
-    times_out(&scene.settings, "was renamed").await
+
+    fixture.run("ALTER TABLE outbox RENAME TO renamed").await;
+    times_out(&fixture.settings, "was renamed").await
 }
 
-async fn a_timeout_names_its_cause(scene: Scene) -> Verdict {
-    scene.admin(&["init"]);
-    scene.run(UNPUBLISH).await;
-    scene.insert(1).await;
-    times_out(&scene.settings, "ALTER PUBLICATION").await?;
-    scene.run(PUBLISH).await;
-    times_out(&scene.settings, "no relay is active").await?;
+async fn a_timeout_names_its_cause(fixture: Scene) -> Verdict {
+    fixture.admin(&["init"]);
+    fixture.run(UNPUBLISH).await;
+    fixture.insert(1).await;
+    times_out(&fixture.settings, "ALTER PUBLICATION").await?;
+    fixture.run(PUBLISH).await;
+    times_out(&fixture.settings, "no relay is active").await?;
+
+    // Nothing listens on the sink's port. `wait` first finds that out itself, and then from a running relay's status.
     let sink = json!({"http": {"url": format!("http://127.0.0.1:{}", free_port())}});
-    let settings = scene.settings.clone().with("sinks.out", sink);
+    let settings = fixture.settings.clone().with("sinks.out", sink);
     times_out(&settings.clone().with("http", "off"), "sink `out` is unavailable").await?;
     let mut relay = Relay::start(&settings);
-    relay.wait_status("the outage", |it| it["problems"][0]["kind"] == "sink_down").await;
+    relay.wait_status("the outage", |status| status["problems"][0]["kind"] == "sink_down").await;
     times_out(&settings, "sink `out` cannot connect").await
 }
 
-/// Repeats `wait` until it names `cause`, because it gives the relay only 1 s to answer and its own diagnosis 3 s.
-/// Every attempt must fail.
+/// Repeats `pgoutbox wait` until its error names `cause`. Every attempt must exit with code 1.
+///
+/// One attempt may miss the cause, because the command allows only 1 s for the relay's answer and 3 s for its own diagnosis.
 async fn times_out(settings: &Settings, cause: &str) -> Verdict {
     wait_until(cause, async || {
         let output = Relay::command(settings, "wait", &["--timeout", "0s"]);

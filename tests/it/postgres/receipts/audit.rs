@@ -1,4 +1,9 @@
-//! Operations that make an unsent row count as published. Retention keeps the row, and the audit names it.
+//! Tests operations that make an undelivered row count as processed. Retention must keep the row, and the audit must list it.
+//!
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
+//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//! The polling tests create such a row by copying the `xid` of a processed row, so that no poll reads it.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 
 use serde_json::json;
 
@@ -21,6 +26,8 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
     outbox.run("CREATE TABLE low PARTITION OF outbox FOR VALUES FROM (0) TO (100)").await;
     outbox.init().await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
+
+    // Row 100 is inserted before its table is attached, so the slot never delivers it.
     outbox
         .run(&format!(
             "CREATE TABLE high (LIKE outbox INCLUDING ALL); {}",
@@ -29,9 +36,10 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
         .await;
     outbox.run("ALTER TABLE outbox ATTACH PARTITION high FOR VALUES FROM (100) TO (200)").await;
     outbox.insert(1, "order", "a").await;
-    let alerts =
+
+    let has_alert =
         |status: &serde_json::Value| status["alerts"][0]["name"] == "PgoutboxUnaccountedRows";
-    let status = wait_until("the alert", async || relay.status().await.filter(alerts)).await;
+    let status = wait_until("the alert", async || relay.status().await.filter(has_alert)).await;
     assert!(
         status["alerts"][0]["summary"].as_str().unwrap().contains("`100` in `public.outbox`"),
         "{status}"
@@ -42,12 +50,14 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
     outbox.says("wait", 1, &["`100` in `public.outbox`", "audit"]);
     assert_eq!(outbox.state(100), "unaccounted");
 
-    // A reason must not turn the resend into `--accept`.
+    // `--accept` takes a reason, and gives the rows up as undelivered. A reason must not turn `--resend` into that.
     outbox.says("audit --resend --reason repair", 0, &["1 event", "`--reason` has no effect"]);
     assert_eq!(payloads(&relay), ["1", "100"]);
     outbox.wait_cleaned("").await;
     relay
-        .wait_status("no unaccounted row", |it| it["monitor"]["receipts"]["unaccounted_rows"] == 0)
+        .wait_status("no unaccounted row", |status| {
+            status["monitor"]["receipts"]["unaccounted_rows"] == 0
+        })
         .await;
 }
 
@@ -58,10 +68,12 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "a").await;
     outbox.says("wait", 0, &[]);
+
     outbox.run("INSERT INTO outbox (id, aggregate_type, payload, xid) SELECT 2, 'order', '2', xid FROM outbox").await;
     outbox.wait_cleaned("2").await;
     outbox.says("clean --keep 1ms", 0, &["without a receipt", "pgoutbox audit"]);
     outbox.says("audit", 1, &["2 in public.outbox"]);
+
     outbox.says("audit --accept --reason WHY", 2, &["a reason is required"]);
     outbox.says("audit --accept --reason copied --id 3", 1, &["no unaccounted row has the ID `3`"]);
     outbox.says("audit --json --reason copied", 1, &["`--reason` has no effect", "unaccounted"]);
@@ -72,7 +84,7 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
 }
 
 async fn a_receipt_of_another_tenant_proves_nothing(server: Server) {
-    let mut outbox = Outbox::create(server, "", "").await;
+    let mut outbox = Outbox::uninitialized(server).await;
     outbox.run(&format!("CREATE TABLE other (id bigserial, {COLUMNS})")).await;
     outbox.set("tables", json!(["public.outbox", "public.other"]));
     outbox.set("mode", "table");
@@ -80,6 +92,8 @@ async fn a_receipt_of_another_tenant_proves_nothing(server: Server) {
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.run(&row("other", 1, "order", "a")).await;
     outbox.says("wait", 0, &[]);
+
+    // The copied row has the same ID and `xid` as the delivered one, but is in another table.
     outbox.run("INSERT INTO outbox SELECT * FROM other").await;
     let events = &outbox.json("trace 1")["events"];
     let states: Vec<_> =
@@ -92,7 +106,7 @@ async fn a_receipt_of_another_tenant_proves_nothing(server: Server) {
 }
 
 async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
-    let mut outbox = Outbox::create(server, "", "").await;
+    let mut outbox = Outbox::uninitialized(server).await;
     outbox.run("DROP TABLE outbox").await;
     outbox.set("tables", json!([{"table": "public.outbox", "retention": {"keep": "1d"}}]));
     outbox.says(
@@ -100,11 +114,15 @@ async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
         0,
         &[],
     );
-    // The horizon is moved back, as if the relay had been running for a week.
+
+    // Move the receipt horizon into the past, so that the backdated rows need receipts. The state row keeps it in the
+    // column `resend`, and is trusted only if `epoch` is the transaction that wrote it.
     outbox
         .run(r#"UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint, resend = regexp_replace(resend::text, '"time": "[^"]+"', '"time": "2020-01-01T00:00:00Z"', 'g')::jsonb WHERE slot LIKE '%/state'"#)
         .await;
     let _relay = Relay::streaming(&outbox.settings).await;
+
+    // These statements insert a row that is `days` old, and attach a table as the partition for the two hours around it.
     let insert = |table: &str, days: u32| {
         format!(
             "INSERT INTO {table} (aggregate_type, aggregate_id, event_type, payload, seq, created_at) VALUES ('order', 'a', 'order', '1', {days}, now() - interval '{days} days')"
@@ -116,6 +134,8 @@ async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
                  now() - interval '{days} days 1 hour', now() - interval '{days} days' + interval '1 hour'); END $$"
         )
     };
+
+    // `unread` gets its row before it is attached, so only the row of `sent` is streamed and has a receipt.
     let like = "(LIKE outbox INCLUDING ALL EXCLUDING IDENTITY)";
     outbox
         .run(&format!(
@@ -127,6 +147,7 @@ async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
     outbox
         .run(&format!("CREATE TABLE sent {like}; {}; {}", attach("sent", 4), insert("outbox", 4)))
         .await;
+
     wait_until("the delivered partition to be dropped", async || {
         outbox.says("clean", 0, &[]);
         (outbox.value("SELECT to_regclass('sent') IS NULL").await == "t").then_some(())
@@ -136,13 +157,16 @@ async fn a_daily_partition_is_dropped_only_with_its_receipts(server: Server) {
     assert_eq!(outbox.value("SELECT count(*) FROM unread").await, "1");
 }
 
+/// The audit lists at most 10,000 unaccounted rows. With five more, retention must delete nothing, not even the delivered
+/// row 0, until the listed rows are accepted.
 async fn a_full_list_stops_retention(server: Server) {
-    let mut outbox = Outbox::create(server, "", "").await;
+    let mut outbox = Outbox::uninitialized(server).await;
     outbox.set("mode", "table");
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(0, "order", "a").await;
     outbox.says("wait", 0, &[]);
+
     outbox.run("INSERT INTO outbox (payload, xid) SELECT n, xid FROM outbox, generate_series(1, 10005) AS n").await;
     outbox.says("clean --keep 1ms", 0, &["without a receipt"]);
     assert_eq!(outbox.value("SELECT count(*) FROM outbox").await, "10006");
@@ -156,6 +180,7 @@ async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
     outbox.settings = outbox.settings.clone().with_short_waits();
     outbox.run("CREATE PUBLICATION $name FOR TABLE outbox WHERE (aggregate_id <> 'filtered') WITH (publish = 'insert')").await;
     outbox.says(&format!("init --existing skip --url {}", outbox.database.admin_url()), 0, &[]);
+
     let mut relay = Relay::streaming(&outbox.settings).await;
     for (id, event_type, key) in
         [(2, "order", "a"), (3, "order", "filtered"), (4, "audit", "a"), (5, "unrouted", "b")]
@@ -166,27 +191,30 @@ async fn renames_updates_and_excluded_rows_raise_no_alarm(server: Server) {
     skip(&outbox.settings, &["5"]);
     outbox.wait_published().await;
     relay.terminate().await;
+
     outbox.run("DELETE FROM pgoutbox.parked; UPDATE outbox SET note = 'x'; ALTER TABLE outbox RENAME TO events").await;
     outbox.set("tables", json!(["public.events"]));
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.run(&row("events", 6, "order", "a")).await;
     outbox.says("wait", 0, &[]);
     relay.terminate().await;
+    // Rows 2, 4, 5 and 6 are compared. Row 1 precedes `init`, and the row filter excludes row 3.
     assert_eq!(outbox.json("audit"), json!({"compared": 4, "omitted": [], "unaccounted": []}));
     assert_eq!(
         [1, 2, 3, 4, 5].map(|id| outbox.state(id)),
         ["unknown", "delivered", "excluded", "dropped", "skipped"]
     );
 
+    // Removing the row filter must not make row 3 unaccounted.
     outbox.run("ALTER PUBLICATION $name SET TABLE events").await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.says("wait", 0, &[]);
     outbox.says("audit", 0, &[]);
 }
 
-/// Row 1 is delivered, and row 2 only counts as published.
+/// Creates a polled outbox in which row 1 is delivered and row 2 is unaccounted. No relay is left running.
 async fn with_missed_row(server: Server) -> Outbox {
-    let mut outbox = Outbox::create(server, "", "").await;
+    let mut outbox = Outbox::uninitialized(server).await;
     outbox.set("mode", "table");
     outbox.init().await;
     let mut relay = Relay::streaming(&outbox.settings).await;
@@ -203,10 +231,14 @@ async fn a_listed_row_survives_revoked_grants_and_a_new_id_type(server: Server) 
     outbox.run("REVOKE INSERT ON pgoutbox.receipts FROM $name").await;
     outbox.wait_cleaned("2").await;
     outbox.says("wait", 1, &["without a receipt"]);
+
     outbox.run("REVOKE ALL ON pgoutbox.receipts FROM $name").await;
     let (code, text) = outbox.command("clean --keep 1ms");
     assert_eq!(code, 1, "{text}");
-    outbox.run(text.split('`').find(|it| it.starts_with("GRANT")).unwrap()).await;
+    let suggested_grant = text.split('`').find(|part| part.starts_with("GRANT")).unwrap();
+    outbox.run(suggested_grant).await;
+
+    // The new type changes the text of the listed ID from `2` to `2.0`.
     outbox.run("ALTER TABLE outbox ALTER id TYPE numeric(9, 1)").await;
     outbox.says("clean --keep 1ms", 0, &["without a receipt"]);
     assert_eq!(outbox.value("SELECT id FROM outbox").await, "2.0");
@@ -214,9 +246,12 @@ async fn a_listed_row_survives_revoked_grants_and_a_new_id_type(server: Server) 
 
 async fn column_conversions_keep_the_audit_or_move_its_horizon(server: Server) {
     let outbox = with_missed_row(server).await;
+    // A receipt identifies its row by the ID's text and the creation time. This conversion changes neither.
     outbox.run("ALTER TABLE outbox ALTER id TYPE integer").await;
     outbox.says("audit", 1, &["1 published row without"]);
     outbox.says("audit --accept --reason test", 0, &[]);
+
+    // Rounding the creation times invalidates the existing receipts.
     outbox.run("ALTER TABLE outbox ALTER created_at TYPE timestamptz(3)").await;
     outbox.says("audit", 0, &["is not audited"]);
     outbox.run("ALTER TABLE outbox ALTER created_at TYPE timestamp").await;
