@@ -1,5 +1,7 @@
-//! What real servers say on a replication connection, as first inputs for fuzzing: `fuzz/seeds/login`, and from the
-//! consent to stream on `fuzz/seeds/stream`. Anew with
+//! Records the bytes that real PostgreSQL servers send on a replication connection, as seed inputs for the fuzzers.
+//!
+//! Everything before the server's CopyBothResponse goes to `fuzz/seeds/login`, and the rest to `fuzz/seeds/stream`.
+//! To regenerate the seeds, run:
 //!
 //! ```text
 //! dev/with-services fuzz postgres -- dev/run-tests --features sabotage --test it -- --ignored servers_are_recorded
@@ -19,8 +21,8 @@ use tokio::task::spawn_blocking;
 
 use crate::support::{Database, Server};
 
-/// Each kind of change and message, and values of many types; one value is too long for its row, and one for a reader
-/// that keeps little.
+/// Statements that produce each kind of pgoutput message, with values of many types. One value is long enough to be
+/// TOASTed, and another exceeds a small limit on the event size. A logical message with the prefix `end` comes last.
 const HISTORY: &str = r#"
     CREATE TYPE mood AS ENUM ('sad', 'glad');
     CREATE DOMAIN cents AS int8;
@@ -67,33 +69,41 @@ async fn servers_are_recorded() {
         for statement in HISTORY.split(";\n") {
             sql.run(statement).await;
         }
-        let (port, said) = record(database.cluster().port());
+
+        let (port, recording) = record(database.cluster().port());
         let url = format!("{}?sslmode=disable", database.relay_url_at(port));
-        let start = format!(
+        let start_command = format!(
             "START_REPLICATION SLOT {name} LOGICAL 0/0 (proto_version '1', publication_names '{name}', messages 'true')"
         );
-        spawn_blocking(move || read(&url, &start)).await.unwrap();
+        spawn_blocking(move || read(&url, &start_command)).await.unwrap();
         let version = sql.value("SELECT current_setting('server_version_num')::int / 10000").await;
-        write(&said.join().unwrap(), &format!("postgresql-{}", version.unwrap()));
+        write(&recording.join().unwrap(), &format!("postgresql-{}", version.unwrap()));
     }
 }
 
-/// Reads until the server has nothing more.
-fn read(url: &str, start: &str) {
+/// Starts replication with `start_command`, and reads until the first keepalive after the workload's last message.
+fn read(url: &str, start_command: &str) {
+    // The password comes from the URL, and the server's own `wal_sender_timeout` applies.
     let settings = Settings::parse(url, None).unwrap();
     let mut connection = Connection::connect(&settings, "recorded", None).unwrap();
     connection.identify().unwrap();
-    let bound = Duration::from_secs(60);
+    let timeout = Duration::from_secs(60);
+    let max_message_bytes = 1 << 20;
+    let window = Window::new(1 << 20);
     let mut stream =
-        Stream::start(connection, start, bound, Window::new(1 << 20), 1 << 20).unwrap();
-    let mut is_over = false;
+        Stream::start(connection, start_command, timeout, window, max_message_bytes).unwrap();
+
+    let mut has_seen_end = false;
     loop {
         while let Some(frame) = stream.next_frame().unwrap() {
             match frame {
-                Frame::Data(message) => {
-                    is_over |= message.starts_with(b"M") && message.ends_with(b"end\0\0\0\0\0");
+                // This is a logical message (`M`) with the NUL-terminated prefix `end` and a 32-bit content length of 0.
+                Frame::Data(message)
+                    if message.starts_with(b"M") && message.ends_with(b"end\0\0\0\0\0") =>
+                {
+                    has_seen_end = true;
                 }
-                Frame::Keepalive { .. } if is_over => return,
+                Frame::Keepalive { .. } if has_seen_end => return,
                 _ => {}
             }
         }
@@ -101,43 +111,52 @@ fn read(url: &str, start: &str) {
     }
 }
 
-/// A port that leads to `port`, once, and all that the server there has said at the end.
-fn record(port: u16) -> (u16, JoinHandle<Vec<u8>>) {
+/// Starts a proxy that forwards one connection to `server_port`. Returns the proxy's port, and a thread that yields all
+/// bytes from the server once the connection has closed.
+fn record(server_port: u16) -> (u16, JoinHandle<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let own = listener.local_addr().unwrap().port();
-    let said = thread::spawn(move || {
+    let proxy_port = listener.local_addr().unwrap().port();
+    let recording = thread::spawn(move || {
         let (mut client, _) = listener.accept().unwrap();
-        let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        let mut asks = client.try_clone().unwrap();
-        let mut asked = server.try_clone().unwrap();
+        let mut server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
+        let mut from_client = client.try_clone().unwrap();
+        let mut to_server = server.try_clone().unwrap();
         thread::spawn(move || {
-            io::copy(&mut asks, &mut asked).ok();
-            asked.shutdown(Shutdown::Both).ok();
+            io::copy(&mut from_client, &mut to_server).ok();
+            to_server.shutdown(Shutdown::Both).ok();
         });
-        let mut said = Vec::new();
+
+        let mut server_bytes = Vec::new();
         let mut buffer = [0; 4096];
         while let Ok(length @ 1..) = server.read(&mut buffer) {
-            said.extend(&buffer[..length]);
+            server_bytes.extend(&buffer[..length]);
             client.write_all(&buffer[..length]).ok();
         }
-        said
+        server_bytes
     });
-    (own, said)
+    (proxy_port, recording)
 }
 
-/// In two parts, without the client's own nonce.
-fn write(said: &[u8], name: &str) {
-    let mut said = said.to_vec();
-    if let Some(at) = said.windows(2).position(|part| part == b"r=") {
-        said.splice(at + 2..at + 2 + NONCE.len(), NONCE.bytes());
+/// Splits a recording into a login seed and a stream seed, and writes each to a file called `name`.
+fn write(server_bytes: &[u8], name: &str) {
+    let mut server_bytes = server_bytes.to_vec();
+    // The server echoes the client's random SCRAM nonce after `r=`. Replace it with the fuzzer's fixed nonce.
+    if let Some(attribute_start) = server_bytes.windows(2).position(|part| part == b"r=") {
+        let nonce_start = attribute_start + 2;
+        server_bytes.splice(nonce_start..nonce_start + NONCE.len(), NONCE.bytes());
     }
-    let mut consent = 0;
-    while said[consent] != b'W' {
-        let length = said[consent + 1..consent + 5].try_into().unwrap();
-        consent += 1 + u32::from_be_bytes(length) as usize;
+
+    // Find CopyBothResponse (`W`). Each message has a type byte, and then a 32-bit length that excludes the type byte.
+    let mut stream_start = 0;
+    while server_bytes[stream_start] != b'W' {
+        let length = server_bytes[stream_start + 1..stream_start + 5].try_into().unwrap();
+        stream_start += 1 + u32::from_be_bytes(length) as usize;
     }
+
     let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds");
-    for (folder, part) in [("login", &said[..consent]), ("stream", &said[consent..])] {
+    for (folder, part) in
+        [("login", &server_bytes[..stream_start]), ("stream", &server_bytes[stream_start..])]
+    {
         fs::create_dir_all(seeds.join(folder)).unwrap();
         fs::write(seeds.join(folder).join(name), part).unwrap();
     }

@@ -1,4 +1,4 @@
-//! A server's message that quotes a row reaches no log and no open endpoint.
+//! Tests that row data which PostgreSQL quotes in an error reaches neither the log nor an unauthenticated HTTP endpoint.
 
 use serde_json::json;
 
@@ -12,10 +12,14 @@ on_postgres!(
     a_failed_row_filter_is_not_quoted
 );
 
+/// The value in each test's payload that must not leak.
 const SECRET: &str = "alice@private.example";
+/// The column list of an INSERT. Like the values below, it lacks the closing parenthesis, so that a test can extend it.
 const ROW: &str = "(aggregate_type, aggregate_id, event_type, payload";
 const VALUES: &str = "VALUES ('order', '1', 'a', '{\"to\": \"alice@private.example\"}'";
 
+/// Creates an outbox, and runs `init` with the settings that `adjust` returns. Also creates the trigger function
+/// `quote_row`, which quotes the whole row in a warning, and in an error with the code 55000.
 async fn outbox(server: Server, adjust: impl FnOnce(Settings) -> Settings) -> (Database, Settings) {
     let database = Database::create(server, "redaction").await;
     database.sql().run(
@@ -31,6 +35,7 @@ async fn outbox(server: Server, adjust: impl FnOnce(Settings) -> Settings) -> (D
     (database, settings)
 }
 
+/// Runs a relay with debug logging until it logs a line with all of `words`. Asserts that `SECRET` has not leaked.
 async fn expect_redacted(settings: &Settings, words: &[&str]) {
     let mut relay = Relay::start_with(settings, &[], &[("PGOUTBOX_LOG", "debug")]);
     relay.wait_for_log(words).await;
@@ -38,33 +43,42 @@ async fn expect_redacted(settings: &Settings, words: &[&str]) {
         let (_, body) = relay.get(path).await.unwrap();
         assert!(!body.contains(SECRET), "{path}: {body}");
     }
+
     relay.kill();
     let log = relay.whole_log();
-    let mut lines = log.lines().filter(|it| !it.contains(r#""topic":"outbox.event.order""#));
-    assert_eq!(lines.find(|it| it.contains(SECRET)), None);
+    // The output also has the events that the stdout sink has printed, which rightly contain their payloads.
+    let mut lines = log.lines().filter(|line| !line.contains(r#""topic":"outbox.event.order""#));
+    assert_eq!(lines.find(|line| line.contains(SECRET)), None);
 }
 
 async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
     let rules = json!([{"schedule_errors": {"above": 0, "for": "0s"}}]);
-    let (database, settings) = outbox(server, |it| {
-        it.with("source.postgres.tables.0.schedule", true).with("alerts.rules", rules)
+    let (database, settings) = outbox(server, |settings| {
+        settings.with("source.postgres.tables.0.schedule", true).with("alerts.rules", rules)
     })
     .await;
+
     let sql = database.sql();
+    // The cast in this constraint fails with invalid_text_representation (22P02), whose message quotes the value.
     sql.run("ALTER TABLE outbox ADD CONSTRAINT known CHECK ((payload ->> 'to')::int > 0)").await;
     sql.run(&format!("INSERT INTO pgoutbox.scheduled_outbox {ROW}, deliver_at) {VALUES}, now())"))
         .await;
     expect_redacted(&settings, &["alert firing", "`schedule_id 1`: 22P02"]).await;
+    // The schedule table holds the payload anyway, so it keeps the full error.
     assert!(
         sql.value("SELECT error FROM pgoutbox.scheduled_outbox").await.unwrap().contains(SECRET)
     );
+
+    // Now the cast succeeds, and the row causes a check_violation (23514). The log may name the constraint.
     sql.run("UPDATE pgoutbox.scheduled_outbox SET payload = '{\"to\": 0}', error = NULL").await;
     expect_redacted(&settings, &["23514", "on `known`"]).await;
 }
 
 async fn a_failed_mark_is_not_quoted(server: Server) {
-    let (database, settings) = outbox(server, |it| {
-        it.with("source.postgres.mode", "table").with("source.postgres.tables.0.mark", "sent_at")
+    let (database, settings) = outbox(server, |settings| {
+        settings
+            .with("source.postgres.mode", "table")
+            .with("source.postgres.tables.0.mark", "sent_at")
     })
     .await;
     database
@@ -79,13 +93,16 @@ async fn a_failed_mark_is_not_quoted(server: Server) {
 
 /// The context of a JSON syntax error has an excerpt of the value, which can resemble the frame of a PL/pgSQL function.
 async fn malformed_json_is_not_quoted(server: Server) {
-    let (database, settings) = outbox(server, |it| {
-        it.with("source.postgres.mode", "table").with("source.postgres.tables.0.mark", "sent_at")
+    let (database, settings) = outbox(server, |settings| {
+        settings
+            .with("source.postgres.mode", "table")
+            .with("source.postgres.tables.0.mark", "sent_at")
     })
     .await;
     let sql = database.sql();
     let check = "CHECK (sent_at IS NULL OR (payload ->> 'invoice')::jsonb IS NOT NULL)";
     sql.run(&format!("ALTER TABLE outbox ADD {check}")).await;
+    // The text contains `PL/`, like such a frame. Its cast fails with invalid_text_representation (22P02).
     let unterminated_string = format!("\"FV/PL/2026 {SECRET}");
     let payload = json!({"invoice": unterminated_string});
     sql.run(&format!("INSERT INTO outbox {ROW}) VALUES ('order', '1', 'a', '{payload}')")).await;
@@ -95,7 +112,8 @@ async fn malformed_json_is_not_quoted(server: Server) {
 async fn a_failed_deletion_is_not_quoted(server: Server) {
     let retention = json!({"keep": "1m"});
     let (database, settings) =
-        outbox(server, |it| it.with("source.postgres.tables.0.retention", retention)).await;
+        outbox(server, |settings| settings.with("source.postgres.tables.0.retention", retention))
+            .await;
     database
         .sql()
         .run(&format!(
@@ -110,7 +128,8 @@ async fn a_failed_deletion_is_not_quoted(server: Server) {
 }
 
 async fn a_failed_row_filter_is_not_quoted(server: Server) {
-    let (database, settings) = outbox(server, |it| it).await;
+    let (database, settings) = outbox(server, |settings| settings).await;
+    // The secret is not a time zone, so the filter fails with invalid_parameter_value (22023), which quotes it.
     let filter = "WHERE (timezone(payload ->> 'to', created_at) IS NOT NULL)";
     let name = database.name();
     database.sql().run(&format!("ALTER PUBLICATION {name} SET TABLE outbox {filter}")).await;

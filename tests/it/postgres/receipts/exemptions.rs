@@ -1,4 +1,8 @@
-//! A failure to store receipts exempts the rows that settle meanwhile, and no others.
+//! Tests that a failure to store receipts exempts from the audit the rows that settle meanwhile, and no others.
+//!
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
+//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
+//! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 
 use serde_json::json;
 
@@ -17,17 +21,23 @@ async fn a_locked_receipt_table_exempts_only_its_span(server: Server) {
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
     outbox.wait_published().await;
+
+    // Event 2 is delivered while its receipt cannot be written.
     let locker = outbox.database.connect().await;
     locker.run("BEGIN; LOCK TABLE pgoutbox.receipts IN SHARE MODE").await;
     outbox.insert(2, "order", "a").await;
     outbox.says("wait", 0, &[]);
     locker.run("COMMIT").await;
-    relay.wait_status("the problem", |it| it["problems"][0]["kind"] == "receipts_discarded").await;
+    relay
+        .wait_status("the problem", |status| status["problems"][0]["kind"] == "receipts_discarded")
+        .await;
     outbox.says("status", 0, &["receipts could not be stored", "exempt from the audit"]);
     assert_eq!(
         relay.metric("pgoutbox_receipt_exemptions", &[r#"cause="write_failure""#]).await,
         Some(1.0)
     );
+
+    // Insert further events until one gets a receipt.
     let mut id = 2;
     wait_until("receipts to be stored again", async || {
         id += 1;
@@ -37,20 +47,27 @@ async fn a_locked_receipt_table_exempts_only_its_span(server: Server) {
     })
     .await;
     outbox.wait_published().await;
+
+    // The exemption survives an update of the rows.
     outbox.run("UPDATE outbox SET payload = 'erased'").await;
     outbox.says("audit", 0, &[]);
     outbox.says("trace 2", 0, &["is exempt"]);
+
+    // Without any receipts, the audit lists exactly the rows that are not exempt: the first and the last.
     outbox.run("DELETE FROM pgoutbox.receipts").await;
     assert_eq!(outbox.unaccounted(), ["1".to_owned(), id.to_string()]);
 }
 
 async fn a_full_connection_pool_loses_no_receipt(server: Server) {
     let mut outbox = Outbox::new(server).await;
-    // Connections are renewed after this time. A pause of half of it ends the session, and no new one could begin.
+    // The relay renews its SQL sessions after this time. It must not be too short, because a stall of half of it ends
+    // the relay's session, and the connection limit would prevent a new one.
     outbox.set("wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
     outbox.wait_published().await;
+
+    // Forbid new connections, and wait until a renewal has been due. The relay must keep its old connection.
     outbox.run("ALTER ROLE $name CONNECTION LIMIT 0").await;
     outbox.wait_value("SELECT now() > created_at + interval '14 s' FROM outbox", "t").await;
     outbox.insert(2, "order", "a").await;
@@ -68,22 +85,25 @@ async fn parked_and_backfilled_events_are_exempt_after_a_revoked_grant(server: S
     }
     outbox.wait_published().await;
     relay.terminate().await;
+
+    // Events 1 and 3 are parked, and event 4 falls into a gap. All three are then delivered without a receipt.
     outbox.run("REVOKE INSERT ON pgoutbox.receipts FROM $name; ALTER PUBLICATION $name DROP TABLE outbox").await;
     outbox.insert(4, "order", "b").await;
     outbox.run("ALTER PUBLICATION $name ADD TABLE outbox").await;
     let relay = Relay::streaming(&settings.with("routes", json!([{"sink": "out"}]))).await;
     outbox.wait_value("SELECT count(*) FROM pgoutbox.parked", "0").await;
     outbox.wait_published().await;
-    assert!(["1", "3", "4"].iter().all(|it| payloads(&relay).contains(&(*it).to_owned())));
-    let advice = outbox.command("check").1;
-    outbox
-        .run(
-            advice
-                .split('`')
-                .find(|it| it.starts_with("GRANT") && it.contains("pgoutbox.receipts"))
-                .unwrap(),
-        )
-        .await;
+    for id in ["1", "3", "4"] {
+        assert!(payloads(&relay).contains(&id.to_owned()));
+    }
+
+    // After the fix that `check` suggests, the audit compares only row 2.
+    let (_, output) = outbox.command("check");
+    let grant = output
+        .split('`')
+        .find(|part| part.starts_with("GRANT") && part.contains("pgoutbox.receipts"))
+        .unwrap();
+    outbox.run(grant).await;
     assert_eq!(outbox.json("audit"), json!({"compared": 1, "omitted": [], "unaccounted": []}));
 }
 
@@ -92,18 +112,23 @@ async fn a_relay_killed_with_unwritable_state_raises_no_alarm(server: Server) {
     let relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
     outbox.wait_published().await;
+
     outbox.run("REVOKE INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay FROM $name").await;
     outbox.insert(2, "order", "a").await;
+    // A relay that can store neither receipts nor an exemption confirms two bytes short. That tells the next session to
+    // exempt the rows.
     let end = outbox.value("SELECT pg_current_wal_insert_lsn() - 2").await;
     let is_confirmed = format!(
         "SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots WHERE database = current_database()"
     );
     outbox.wait_value(&is_confirmed, "t").await;
     drop(relay);
+
     outbox.run("GRANT INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay TO $name").await;
     let relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(3, "order", "a").await;
     outbox.wait_published().await;
     assert_eq!(payloads(&relay), ["3"]);
+    // Row 2 is exempt, so only rows 1 and 3 are compared.
     assert_eq!(outbox.json("audit"), json!({"compared": 2, "omitted": [], "unaccounted": []}));
 }

@@ -1,4 +1,7 @@
-//! The answers of `trace`, and the exit codes of `wait`.
+//! Tests what `pgoutbox trace` reports about an event in each state, and the exit codes of `pgoutbox wait`.
+//!
+//! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
+//! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
 
 use serde_json::{Value, json};
 
@@ -29,6 +32,8 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
     outbox.says("wait", 0, &["delivered"]);
     outbox.says("trace 2", 0, &["(no row)", "delivered to `outbox.event.order`"]);
     outbox.says("trace 3", 0, &["dropped by route 2"]);
+
+    // Event 5 is parked behind event 4, until an operator skips that.
     outbox.insert(4, "unrouted", "b").await;
     outbox.insert(5, "order", "b").await;
     outbox.says("wait", 1, &["parked", "`4`", "no route"]);
@@ -36,7 +41,11 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
         .await;
     outbox.says("trace 5", 0, &["parked behind event `4`", "no route", "parked show"]);
     skip(&outbox.settings, &["4"]);
-    wait_until("the rest of the key", async || (outbox.command("wait").0 == 0).then_some(())).await;
+    wait_until("the rest of the key", async || {
+        let (exit_code, _) = outbox.command("wait");
+        (exit_code == 0).then_some(())
+    })
+    .await;
 
     let (code, body) = relay.get("/trace?key=b").await.unwrap();
     let events = &serde_json::from_str::<Value>(&body).unwrap()["events"];
@@ -44,9 +53,12 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
         json!([code, events[0]["state"], events[1]["state"]]),
         json!([200, "skipped", "delivered"])
     );
-    assert_eq!(relay.get("/trace").await.unwrap().0, 400);
+    let (code_without_query, _) = relay.get("/trace").await.unwrap();
+    assert_eq!(code_without_query, 400);
+
     relay.terminate().await;
     assert_eq!(outbox.state(1), "delivered");
+    // An unused ID, SQL syntax, a terminal escape sequence and a number beyond `bigint` are all just unknown.
     for id in ["99", "';--", "\u{1b}[2J", "99999999999999999999"] {
         outbox.says(&format!("trace {id}"), 0, &["unknown, or expired before"]);
     }
@@ -56,11 +68,14 @@ async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
     let kafka = PrivateKafka::lent().await;
     let mut outbox = Outbox::new(server).await;
     let topics = Topics::new(&kafka.brokers(), "trace");
+    // The topic has three partitions and one replica.
     topics.create("order", 3, 1, &[]).await;
     outbox.settings = Settings::new(&outbox.database, &topics);
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert(1, "order", "a").await;
     outbox.says("wait", 0, &[]);
+
+    // Suspend the only broker, so that event 2 is not acknowledged.
     kafka.signal(0, "STOP");
     outbox.insert(2, "order", "a").await;
     wait_until("the event to be in flight", async || {
@@ -70,6 +85,8 @@ async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
     outbox.says("wait --timeout 300ms", 1, &["timed out after 300ms"]);
     kafka.signal(0, "CONT");
     outbox.says("wait", 0, &[]);
+
+    // `--record` reads the event back from Kafka. It is the second record of its partition, at offset 1.
     let mut reader = Reader::new(&topics);
     let record = &reader.read_count(2)[1];
     let event = &outbox.json("trace 2 --record")["events"][0];
@@ -86,16 +103,19 @@ async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
 }
 
 async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
-    let mut outbox = Outbox::create(server, "", "").await;
+    let mut outbox = Outbox::uninitialized(server).await;
     outbox.settings = outbox.settings.clone().with_shards(2);
     outbox.init().await;
     let _first = Relay::start_shard(&outbox.settings, 0);
     outbox.run("INSERT INTO outbox (aggregate_type, aggregate_id, payload) SELECT 'order', n, n FROM generate_series(1, 20) AS n").await;
     outbox.says("wait --shard 0", 0, &[]);
     wait_until("only the stopped shard to be behind", async || {
-        outbox.command("wait --timeout 1s").1.contains("_1of2` has not confirmed").then_some(())
+        // The slot of shard 1 of 2 has the suffix `_1of2`.
+        let (_, output) = outbox.command("wait --timeout 1s");
+        output.contains("_1of2` has not confirmed").then_some(())
     })
     .await;
+
     let _second = Relay::start_shard(&outbox.settings, 1);
     outbox.says("wait", 0, &[]);
     outbox.wait_published().await;
@@ -104,7 +124,7 @@ async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
 }
 
 async fn wait_covers_a_polled_row_without_a_transaction_id(server: Server) {
-    let mut outbox = Outbox::create(server, "", "").await;
+    let mut outbox = Outbox::uninitialized(server).await;
     outbox.set("mode", "table");
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;

@@ -1,4 +1,6 @@
-//! Relays that are killed while they send events again, under live traffic of the same keys.
+//! Tests relays that are killed during a resend, under live traffic of the same keys.
+//!
+//! The next relay must resume the resend, and the last record of each key must be its newest event.
 
 use rand::Rng;
 
@@ -15,33 +17,36 @@ on_postgres!(a36_killed_relays_go_on_and_keep_the_newest_last);
 on_rabbitmq!(a36_a_killed_relay_goes_on_over_rabbitmq);
 
 async fn a36_killed_relays_go_on_and_keep_the_newest_last(server: Server) {
-    let scene = Scene::new(server, "killed").await;
-    let load = scene.load().await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let mut reader = Reader::new(&scene.topics);
+    let fixture = Scene::new(server, "killed").await;
+    let load = fixture.load().await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_count(300);
+
+    // Keep a resend running, and kill the relay after a random number of records.
     for _ in 0..sized(4, 30) {
-        if is_done(&scene.database).await {
-            resend(&scene.settings, &["--all", "--rate", "300", "--no-wait"]);
+        if is_done(&fixture.database).await {
+            resend(&fixture.settings, &["--all", "--rate", "300", "--no-wait"]);
         }
         let seen = reader.read_to_end().len();
         let more = rand::rng().random_range(1..300);
         reader.read_count(seen + more);
         relay.kill();
-        relay = Relay::streaming(&scene.settings).await;
+        relay = Relay::streaming(&fixture.settings).await;
     }
-    wait_done(&scene.database).await;
+
+    wait_done(&fixture.database).await;
     let history = load.stop().await;
     let deliveries = record_deliveries(read_all(&history, &mut reader));
-    let topics = |event: &Event| vec![in_topic(event, &scene.topics)];
-    judge_copies(&history, deliveries, topics).assert_newest_last();
+    let expected_destinations = |event: &Event| vec![in_topic(event, &fixture.topics)];
+    judge_copies(&history, deliveries, expected_destinations).assert_newest_last();
 
-    // Now that nothing disturbs it, all events come again, each once and in their order.
+    // Without kills or live traffic, a resend sends every event exactly once and in order.
     let seen = reader.records().len();
-    resend(&scene.settings, &["--all"]);
-    let again: Vec<_> = reader.read_to_end()[seen..].to_vec();
-    assert!(again.iter().all(|record| record.header(MARKER).is_some()));
-    let report = judge_copies(&history, record_deliveries(&again), topics);
+    resend(&fixture.settings, &["--all"]);
+    let resent: Vec<_> = reader.read_to_end()[seen..].to_vec();
+    assert!(resent.iter().all(|record| record.header(MARKER).is_some()));
+    let report = judge_copies(&history, record_deliveries(&resent), expected_destinations);
     report.assert_newest_last();
     assert_eq!(report.duplicates, 0, "{report}");
 }
@@ -56,6 +61,7 @@ async fn a36_a_killed_relay_goes_on_over_rabbitmq(version: RabbitVersion) {
     let mut relay = Relay::streaming(&settings).await;
     let mut reader = RabbitReader::new(&rabbit, Rabbit::layout()).await;
     reader.read_count(200).await;
+
     for _ in 0..sized(2, 20) {
         if is_done(&database).await {
             resend(&settings, &["--all", "--rate", "300", "--no-wait"]);
@@ -66,20 +72,29 @@ async fn a36_a_killed_relay_goes_on_over_rabbitmq(version: RabbitVersion) {
         relay.kill();
         relay = Relay::streaming(&settings).await;
     }
-    // The resend also covers later events, and on a busy machine quorum queues are too slow for it to catch up.
+
+    // Stop the writers first. The resend also covers later events, and on a busy machine quorum queues are too slow for
+    // it to catch up.
     let history = load.stop().await;
     wait_done(&database).await;
     let deliveries = message_deliveries(read_queues(&history, &mut reader).await);
     judge_copies(&history, deliveries, |event| vec![in_queue(event)]).assert_newest_last();
 }
 
-/// Judges records of which some were sent again: but for their marker they must be as they were.
+/// Checks `deliveries` against the committed events in `history`, and asserts that some were resent. Apart from its extra
+/// header, a resent record must equal its original. `destinations` says where each event is expected.
 fn judge_copies(
     history: &History,
     mut deliveries: Vec<Delivery>,
     destinations: impl Fn(&Event) -> Vec<Expected>,
 ) -> Report {
-    let marked = deliveries.iter_mut().filter_map(|it| unmark(it).then_some(())).count();
-    assert!(marked > 0, "nothing was sent again");
+    let mut resent_count = 0;
+    for delivery in &mut deliveries {
+        let was_resent = unmark(delivery);
+        if was_resent {
+            resent_count += 1;
+        }
+    }
+    assert!(resent_count > 0, "nothing was sent again");
     judge(history, &deliveries, destinations)
 }

@@ -1,6 +1,7 @@
-//! A36, the replay of a large part of an outbox: 150,000 events of 18 KB, while live events of the same keys flow.
+//! Tests that a large resend runs in bounded memory while live events of the same keys flow, and that each key ends on
+//! its newest event.
 //!
-//! 3,000 here; with `PGOUTBOX_SOAK` set, the real number.
+//! The test resends 3,000 events of 18 KB, or 150,000 if `PGOUTBOX_SOAK` is set. Events are numbered in insert order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::support::{Reader, Record, Relay, Server, Settings, Sql, Topics, kafka
 
 on_postgres!(a36_a_large_replay_fits_into_the_usual_memory);
 
-/// What a relay with default settings may use.
+/// The peak memory that a relay with default settings may use during the resend.
 const MEMORY: u64 = 96 * 1024 * 1024;
 
 const KEYS: u64 = 300;
@@ -22,7 +23,7 @@ async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
     let database = ordered_outbox(server, "replay").await;
     let sql = database.sql();
     let events: u64 = sized(3_000, 150_000);
-    // As they are, and not compressed to nothing.
+    // Store the payloads uncompressed, because their repeated character would compress to almost nothing.
     sql.run("ALTER TABLE outbox ALTER COLUMN payload SET STORAGE EXTERNAL").await;
     for first in (1..=events).step_by(1000) {
         let last = (first + 999).min(events);
@@ -33,8 +34,10 @@ async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
         ))
         .await;
     }
+
     let topics = Topics::new(&kafka_brokers(), "replay");
-    // The broker's own time says when a record arrived.
+    // With LogAppendTime, a record's timestamp is its arrival at the broker, from which the test computes latencies.
+    // The topic has three partitions and one replica.
     topics.create("order", 3, 1, &[("message.timestamp.type", "LogAppendTime")]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
@@ -42,42 +45,48 @@ async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
     let writing = Arc::new(AtomicBool::new(true));
     let writer = tokio::spawn(write(database.connect().await, events, Arc::clone(&writing)));
 
+    // Measure the latency of live events without a resend, for comparison.
     let mut reader = Reader::new(&topics);
-    let mut seen = Seen::default();
+    let mut summary = Seen::default();
     reader.read_count(300);
-    seen.take(reader.take());
-    let before = std::mem::take(&mut seen.longest_millis);
+    summary.take(reader.take());
+    let latency_before_ms = std::mem::take(&mut summary.longest_millis);
+
     resend(&settings, &["--all", "--no-wait"]);
     while !is_done(&database).await {
         reader.read_until("more records", |records| records.len() > 100);
-        seen.take(reader.take());
+        summary.take(reader.take());
     }
+
     writing.store(false, Ordering::Relaxed);
-    let last = writer.await.unwrap();
+    let last_live_event = writer.await.unwrap();
     reader.read_to_end();
-    seen.take(reader.take());
-    while seen.newest < last {
+    summary.take(reader.take());
+    while summary.newest < last_live_event {
         reader.read_until("the last live event", |records| !records.is_empty());
-        seen.take(reader.take());
+        summary.take(reader.take());
     }
+
     let peak = relay.peak_memory();
-    let took = "SELECT (resend->>'ended_at')::timestamptz - (resend->>'asked_at')::timestamptz
+    let duration_query =
+        "SELECT (resend->>'ended_at')::timestamptz - (resend->>'asked_at')::timestamptz
                 FROM pgoutbox.relay WHERE slot = current_database()";
     eprintln!(
-        "{events} events again in {}, {} live ones, the longest took {} ms ({before} before); memory {} KiB",
-        sql.value(took).await.unwrap(),
-        last - events,
-        seen.longest_millis,
+        "{events} events again in {}, {} live ones, the longest took {} ms ({latency_before_ms} before); memory {} KiB",
+        sql.value(duration_query).await.unwrap(),
+        last_live_event - events,
+        summary.longest_millis,
         peak / 1024
     );
     assert!(peak < MEMORY, "{peak} bytes");
-    assert!(seen.again >= events, "{} of {events}", seen.again);
-    for (key, (newest, last)) in seen.keys {
+    assert!(summary.again >= events, "{} of {events}", summary.again);
+    for (key, (newest, last)) in summary.keys {
         assert_eq!(newest, last, "the last record of key {key} is not its newest event");
     }
 }
 
-/// Writes live events one by one, and gives the number of the last.
+/// Commits live events, numbered from `n + 1`, until `writing` is cleared. Returns the number of the last one.
+/// The payload's member `at` is the time of the insert, in milliseconds since the Unix epoch.
 async fn write(sql: Sql, mut n: u64, writing: Arc<AtomicBool>) -> u64 {
     while writing.load(Ordering::Relaxed) {
         n += 1;
@@ -91,13 +100,15 @@ async fn write(sql: Sql, mut n: u64, writing: Arc<AtomicBool>) -> u64 {
     n
 }
 
-/// What is left of records that are too large to be kept.
+/// A summary of the records that the test has read, which are too large to keep in memory.
 #[derive(Default)]
 struct Seen {
-    /// The newest event and the last record of each key.
+    /// For each record key, the highest event number, and the event number of the record that was read last.
     keys: HashMap<String, (u64, u64)>,
+    /// The highest event number of any key.
     newest: u64,
     again: u64,
+    /// The longest time from the insert of a live event to its arrival at the broker.
     longest_millis: i64,
 }
 
@@ -113,8 +124,9 @@ impl Seen {
             self.newest = n.max(self.newest);
             if record.header(MARKER).is_some() {
                 self.again += 1;
-            } else if let Some(at) = payload["at"].as_i64() {
-                self.longest_millis = self.longest_millis.max(record.timestamp.unwrap() - at);
+            } else if let Some(inserted_at_ms) = payload["at"].as_i64() {
+                self.longest_millis =
+                    self.longest_millis.max(record.timestamp.unwrap() - inserted_at_ms);
             }
         }
     }

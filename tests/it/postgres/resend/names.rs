@@ -1,4 +1,4 @@
-//! A21 for what is sent again: tables and columns are known by their exact names.
+//! Tests that `pgoutbox resend` handles table and column names that need quoting, and keys of unusual types.
 
 use serde_json::json;
 
@@ -20,7 +20,9 @@ async fn a21_events_of_quoted_tables_are_sent_again(server: Server) {
              "order" text, "a.b" text, seq bigserial)"#,
     )
     .await;
+
     let topics = Topics::new(&kafka_brokers(), "a21r");
+    // The topic has one partition and one replica.
     topics.create("all", 1, 1, &[]).await;
     let columns = json!({"id": "Id", "aggregate_type": "aggregateType", "aggregate_id": "aggregateId",
                          "payload": "pay\"load"});
@@ -35,6 +37,7 @@ async fn a21_events_of_quoted_tables_are_sent_again(server: Server) {
         .with("routes.0.headers", json!({"order": "${order}", "dot": "${a.b}"}));
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
+
     let id = |n: u32| format!("0f0f0f0f-0000-4000-8000-00000000000{n}");
     sql.run(&format!(
         r#"INSERT INTO "Sales Ops"."OutBox" VALUES (7, 'sale', '{0}', 'first', 'x', '{{"n": 1}}'),
@@ -47,33 +50,36 @@ async fn a21_events_of_quoted_tables_are_sent_again(server: Server) {
     ))
     .await;
     let mut reader = Reader::new(&topics);
-    let first = reader.read_count(7).to_vec();
-    let mut again = |arguments: &[&str]| {
+    let originals = reader.read_count(7).to_vec();
+
+    // This runs a resend, and returns the sorted payloads that it has sent. Boolean payloads appear as `t` and `f`.
+    let mut resent_payloads = |arguments: &[&str]| {
         let seen = reader.read_to_end().len();
         resend(&settings, arguments);
         let mut texts: Vec<String> =
-            reader.read_to_end()[seen..].iter().map(|record| same(record, &first)).collect();
+            reader.read_to_end()[seen..].iter().map(|record| same(record, &originals)).collect();
         texts.sort();
         texts
     };
     assert_eq!(
-        again(&["--all"]),
+        resent_payloads(&["--all"]),
         ["bill", "f", "paid", "t", "{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]
     );
-    // What follows it in its key comes too, and nothing else of its table.
-    assert_eq!(again(&["--id", "7"]), ["{\"n\": 1}", "{\"n\": 2}"]);
-    assert_eq!(again(&["--key", "true/k"]), ["bill", "paid"]);
-    assert_eq!(again(&["--aggregate-type", "Customer Account", "--key", "13"]), ["paid"]);
-    // An event without a key has no others.
-    assert_eq!(again(&["--id", &id(1), "--aggregate-type", "order"]), ["t"]);
+    // Event 8 follows event 7 in its key, so it is resent too. Event 9 has another key.
+    assert_eq!(resent_payloads(&["--id", "7"]), ["{\"n\": 1}", "{\"n\": 2}"]);
+    // The ordering key of `billing.outbox` has two columns, whose values are joined with a slash.
+    assert_eq!(resent_payloads(&["--key", "true/k"]), ["bill", "paid"]);
+    assert_eq!(resent_payloads(&["--aggregate-type", "Customer Account", "--key", "13"]), ["paid"]);
+    // An event with a NULL key has no later events that must follow it.
+    assert_eq!(resent_payloads(&["--id", &id(1), "--aggregate-type", "order"]), ["t"]);
 }
 
-/// The text of a record, which is the same as the first one of its event.
-fn same(record: &Record, first: &[Record]) -> String {
+/// Asserts that a resent record equals its original except for `RESENT_HEADER`, and returns its payload.
+fn same(record: &Record, originals: &[Record]) -> String {
     let text = record.text().to_owned();
-    let earlier = first.iter().find(|it| it.text() == text).expect("a first record");
-    let others = record.headers.iter().filter(|(name, _)| name != MARKER);
-    assert!(others.eq(&earlier.headers) && record.header(MARKER).is_some(), "{record:?}");
-    assert_eq!((&record.key, record.partition), (&earlier.key, earlier.partition));
+    let original = originals.iter().find(|it| it.text() == text).expect("a first record");
+    let other_headers = record.headers.iter().filter(|(name, _)| name != MARKER);
+    assert!(other_headers.eq(&original.headers) && record.header(MARKER).is_some(), "{record:?}");
+    assert_eq!((&record.key, record.partition), (&original.key, original.partition));
     text
 }
