@@ -1,4 +1,8 @@
-//! The old and new names of the redirect, and the countdown after the warning for an old name.
+//! Tests the options that *redirect* a resend to another destination.
+//!
+//! Their *old names*, such as `--topic` for `--to-topic`, are easily mistaken for filters. The command therefore warns if
+//! an old name would mix events into the regular destination of other events. On a terminal, it then counts down before
+//! it requests the resend.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -21,17 +25,17 @@ const WARNING: &str = "does not select events";
 const COUNTDOWN: &str = "Continuing in";
 
 async fn an_old_name_warns_and_still_redirects_without_a_terminal(server: Server) {
-    let scene = orders_and_payments(server, "mixes").await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    let mut reader = Reader::new(&scene.topics);
+    let fixture = orders_and_payments(server, "mixes").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_count(3);
-    let orders = scene.topics.name("order");
-    let payments = scene.topics.name("payment");
+    let orders = fixture.topics.name("order");
+    let payments = fixture.topics.name("payment");
 
     let plan = format!("2 events to `{orders}` instead of `{payments}`");
     let warning = format!("redirects 2 events from `{payments}` into `{orders}`");
     let expected = [plan.as_str(), &warning, "--aggregate-type", "`--to-topic`", "3 of 3 events"];
-    let output = assert_resend(&scene.settings, &format!("--all --topic {orders}"), 0, &expected);
+    let output = assert_resend(&fixture.settings, &format!("--all --topic {orders}"), 0, &expected);
     assert!(!output.contains(COUNTDOWN), "{output}");
 
     let resent = reader.read_to_end().iter().filter(|record| record.header(MARKER).is_some());
@@ -39,10 +43,11 @@ async fn an_old_name_warns_and_still_redirects_without_a_terminal(server: Server
 }
 
 async fn only_an_old_name_that_mixes_destinations_warns(server: Server) {
-    let scene = orders_and_payments(server, "names").await;
-    let orders = scene.topics.name("order");
+    let fixture = orders_and_payments(server, "names").await;
+    let orders = fixture.topics.name("order");
     let warns = |arguments: &str| {
-        assert_resend(&scene.settings, &format!("{arguments} --dry-run"), 0, &[]).contains(WARNING)
+        assert_resend(&fixture.settings, &format!("{arguments} --dry-run"), 0, &[])
+            .contains(WARNING)
     };
     for name in ["topic", "subject", "path"] {
         assert!(warns(&format!("--aggregate-type payment --{name} {orders}")), "{name}");
@@ -53,13 +58,13 @@ async fn only_an_old_name_that_mixes_destinations_warns(server: Server) {
 }
 
 async fn the_old_name_for_an_exchange_warns(server: Server) {
-    let scene = orders_and_payments(server, "exchange").await;
+    let fixture = orders_and_payments(server, "exchange").await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "exchange");
     let routes = json!([
         {"match": {"aggregate_type": "order"}, "exchange": "orders", "routing_key": "new"},
         {"exchange": "payments", "routing_key": "new"},
     ]);
-    let settings = Settings::rabbit(&scene.database, &rabbit).with("routes", routes);
+    let settings = Settings::rabbit(&fixture.database, &rabbit).with("routes", routes);
 
     let expected = [WARNING, "2 events from `exchange payments", "`--to-exchange`"];
     assert_resend(&settings, "--all --exchange orders --dry-run", 0, &expected);
@@ -71,52 +76,57 @@ async fn the_old_name_for_an_exchange_warns(server: Server) {
 }
 
 async fn ctrl_c_in_the_countdown_requests_nothing_and_yes_skips_it(server: Server) {
-    let scene = orders_and_payments(server, "ctrlc").await;
-    let arguments = format!("--all --topic {} --no-wait", scene.topics.name("order"));
+    let fixture = orders_and_payments(server, "ctrlc").await;
+    let arguments = format!("--all --topic {} --no-wait", fixture.topics.name("order"));
 
-    let mut terminal = Terminal::resend(&scene.settings, &arguments);
+    let mut terminal = Terminal::resend(&fixture.settings, &arguments);
     terminal.read_until(COUNTDOWN);
     terminal.press_ctrl_c();
     let (succeeded, screen) = terminal.finish();
     assert!(!succeeded && screen.contains(WARNING), "{screen}");
-    assert!(!has_request(&scene).await);
+    assert!(!has_request(&fixture).await);
 
     for (option, is_requested) in [("--dry-run", false), ("--yes", true)] {
-        let terminal = Terminal::resend(&scene.settings, &format!("{arguments} {option}"));
+        let terminal = Terminal::resend(&fixture.settings, &format!("{arguments} {option}"));
         let (succeeded, screen) = terminal.finish();
         assert!(succeeded && screen.contains(WARNING) && !screen.contains(COUNTDOWN), "{screen}");
-        assert_eq!(has_request(&scene).await, is_requested, "{option}");
+        assert_eq!(has_request(&fixture).await, is_requested, "{option}");
     }
 }
 
-/// A script under a pseudo-terminal types nothing. The progress clears the screen, but keeps the plan.
+/// The countdown needs no input, because a script on a pseudo-terminal would give none. The progress display then clears
+/// the screen, and must print the plan again.
 async fn the_resend_is_requested_when_the_countdown_ends(server: Server) {
-    let scene = orders_and_payments(server, "waits").await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    let arguments = format!("--all --topic {}", scene.topics.name("order"));
+    let fixture = orders_and_payments(server, "waits").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let arguments = format!("--all --topic {}", fixture.topics.name("order"));
 
-    let (succeeded, screen) = Terminal::resend(&scene.settings, &arguments).finish();
+    let (succeeded, screen) = Terminal::resend(&fixture.settings, &arguments).finish();
     assert!(succeeded && screen.contains("Continuing in 1 s"), "{screen}");
     let (_, last_screen) = screen.rsplit_once("3 of 3 events").expect(&screen);
     assert!(last_screen.contains("2 events to"), "{screen}");
 }
 
-async fn orders_and_payments(server: Server, hint: &str) -> Scene {
-    let scene = Scene::new(server, hint).await;
-    scene.write("order", "a", 1..=1).await;
-    scene.write("payment", "a", 2..=3).await;
-    scene
+/// Creates a fixture with one order and two payments, which are routed to separate topics.
+async fn orders_and_payments(server: Server, name_hint: &str) -> Scene {
+    let fixture = Scene::new(server, name_hint).await;
+    fixture.write("order", "a", 1..=1).await;
+    fixture.write("payment", "a", 2..=3).await;
+    fixture
 }
 
-async fn has_request(scene: &Scene) -> bool {
+/// Returns whether a resend request is stored in the database.
+async fn has_request(fixture: &Scene) -> bool {
     let request = "SELECT 1 FROM pgoutbox.relay WHERE resend -> 'asked_at' IS NOT NULL";
-    scene.database.sql().value(request).await.is_some()
+    fixture.database.sql().value(request).await.is_some()
 }
 
-/// `pgoutbox resend` on the pseudo-terminal of util-linux's `script`.
+/// A `pgoutbox resend` process that runs on the pseudo-terminal of util-linux's `script`.
 struct Terminal {
     script: Child,
+    /// All output that has been read from the terminal so far.
     screen: Vec<u8>,
+    /// The configuration file, which is deleted when this is dropped.
     _config: NamedTempFile,
 }
 
@@ -124,7 +134,7 @@ impl Terminal {
     fn resend(settings: &Settings, arguments: &str) -> Self {
         let config = NamedTempFile::new().unwrap();
         std::fs::write(config.path(), settings.text()).unwrap();
-        // A test suite that runs in the background ignores SIGINT, and its children inherit that.
+        // Restore the default action of SIGINT. A test suite in the background ignores it, and its children inherit that.
         let line =
             format!(r#"exec env --default-signal=INT "$PROGRAM" resend -c "$CONFIG" {arguments}"#);
         let script = Command::new("script")
@@ -153,7 +163,7 @@ impl Terminal {
         self.script.stdin.as_mut().unwrap().write_all(b"\x03").unwrap();
     }
 
-    /// Returns whether the command succeeded, and everything that it printed.
+    /// Waits until the command exits. Returns whether it succeeded, and everything that it printed.
     fn finish(mut self) -> (bool, String) {
         let output = self.script.stdout.as_mut().unwrap();
         tokio::task::block_in_place(|| output.read_to_end(&mut self.screen).unwrap());

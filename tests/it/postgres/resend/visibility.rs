@@ -1,4 +1,7 @@
-//! A resend waits until queries see the transactions whose events may have been delivered, and for no others.
+//! Tests that a resend waits until queries see every transaction whose events may have been delivered, and for no others.
+//!
+//! The slot delivers a commit that is still waiting for a synchronous standby, although queries cannot see its rows yet.
+//! A resend that read the table at that time would end the key on an older event.
 
 use serde_json::Value;
 
@@ -14,7 +17,7 @@ on_each_postgres!(a_resend_after_a_restart_waits_for_a_commit_that_was_delivered
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                       VALUES ('order', 'a', 'placed', '{}')";
 
-/// The rows of a restored dump have the transaction IDs of another server.
+/// The rows of a restored dump have the transaction IDs of another server. A resend must not wait for those transactions.
 async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
     let database = Database::create(server, "future").await;
     database.create_outbox().await;
@@ -48,6 +51,7 @@ async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) 
     let mut relay = Relay::streaming(&settings).await;
     sql.run(INSERT).await;
     let visible_rows = write_until_a_commit_waits(&database).await;
+    // The relay also delivers the one row whose commit is waiting.
     let live = relay.wait_printed(visible_rows + 1).await;
 
     resend(&settings, &["--all", "--no-wait"]);
@@ -90,6 +94,7 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
     assert_eq!(ids(&second.wait_printed(live.len()).await), ids(&live));
 }
 
+/// Waits until the resend's stored progress gives the synchronous standby as its reason for waiting.
 async fn wait_until_the_standby_is_blamed(database: &Database) {
     let query = "SELECT max(resend->>'waits') FROM pgoutbox.relay";
     wait_until("the resend to report its wait", async || {
@@ -99,7 +104,8 @@ async fn wait_until_the_standby_is_blamed(database: &Database) {
     .await;
 }
 
-/// Names a synchronous standby that does not exist, which takes effect after a moment. Returns the number of visible rows.
+/// Configures a synchronous standby that does not exist, and inserts rows until that takes effect and a commit blocks.
+/// Returns the number of visible rows, which excludes the blocked one.
 async fn write_until_a_commit_waits(database: &Database) -> usize {
     let sql = database.sql();
     let writer = database.connect().await;

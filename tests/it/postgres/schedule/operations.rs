@@ -1,4 +1,8 @@
-//! A database move, and a managed service whose administrator is not a superuser.
+//! Tests scheduled events during a database migration by logical replication, and on a managed service whose administrator
+//! is not a superuser.
+//!
+//! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
+//! overdue. `add_events` takes comma-separated types and uses the key `k`.
 
 use serde_json::json;
 
@@ -9,6 +13,7 @@ use crate::support::{PrivatePostgres, Relay, Server, Settings, wait_until};
 on_each_postgres!(a_whole_life_cycle_needs_no_superuser);
 on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
 
+/// While a subscription fills the schedule table, the subscriber's relay must leave the due rows to the publisher's relay.
 async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;
     let old = Schedule::on(&cluster).await;
@@ -24,15 +29,20 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     ))
     .await;
     new.wait_for_row("event_type = 'due'").await;
+
     let mut relay = Relay::start(&new.settings);
     relay.wait_for_log(&["subscription `move`", "only the publisher's relay"]).await;
-    relay.wait_status("it", |it| it["monitor"]["schedules"][0]["subscription"] == "move").await;
+    relay
+        .wait_status("it", |status| status["monitor"]["schedules"][0]["subscription"] == "move")
+        .await;
 
     old.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
     old.add("pending", "1 day").await;
     new.wait_for_row("event_type = 'pending'").await;
     new.run("DROP SUBSCRIPTION move").await;
     assert_eq!(types(&mut relay, 1).await, ["due"]);
+
+    // Logical replication does not copy sequences, so `check` warns and `init` advances the sequence of `schedule_id`.
     let findings = check(&new.settings.clone().with_free_http_port()).await;
     assert!(findings.fix("warning", &["`schedule_id`"]).contains("setval"));
     assert!(new.init().unwrap().contains("advanced"));
@@ -40,11 +50,13 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     assert_eq!(types(&mut relay, 4).await, ["due", "a", "b", "c"]);
 }
 
+/// Runs `init`, schema migrations, `recover`, `reshard` and `drop`. The role `app` owns the outbox, and `admin` has the
+/// privileges that a managed service grants.
 async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;
-    let mut it = Schedule::on(&cluster).await;
-    let name = it.database.name().to_owned();
-    it.run(&format!(
+    let mut fixture = Schedule::on(&cluster).await;
+    let name = fixture.database.name().to_owned();
+    fixture.run(&format!(
         "CREATE ROLE app; CREATE ROLE admin LOGIN REPLICATION CREATEROLE PASSWORD 'admin' IN ROLE app, pg_monitor, pg_signal_backend;
          ALTER DATABASE {name} OWNER TO admin; GRANT CREATE ON SCHEMA public TO app"
     ))
@@ -56,63 +68,81 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
         assert!(output.status.success() && !text.contains("warning"), "{command}: {text}");
         text
     };
-    let outbox = Relay::command(
-        &Settings::stdout(&it.database),
+
+    let printed_migration = Relay::command(
+        &Settings::stdout(&fixture.database),
         "init",
         &["--print", "--migration", "--create-table", "--partitioned"],
     );
-    it.run(&format!("SET ROLE app; {}; RESET ROLE", String::from_utf8(outbox.stdout).unwrap()))
+    fixture
+        .run(&format!(
+            "SET ROLE app; {}; RESET ROLE",
+            String::from_utf8(printed_migration.stdout).unwrap()
+        ))
         .await;
-    it.settings = it.settings.with("source.postgres.tables.0.retention", json!({"keep": "1h"}));
-    as_admin(&it.settings, "init", &["--create-table", "--partitioned"]);
+    fixture.settings =
+        fixture.settings.with("source.postgres.tables.0.retention", json!({"keep": "1h"}));
+    as_admin(&fixture.settings, "init", &["--create-table", "--partitioned"]);
     assert_eq!(
-        it.value("SELECT count(*) > 0 FROM pg_tables WHERE tablename ~ 'receipt'").await,
+        fixture.value("SELECT count(*) > 0 FROM pg_tables WHERE tablename ~ 'receipt'").await,
         "t"
     );
+
+    // The application can alter both tables, although it may not create objects in the relay's schema.
     let migration = |column: &str| {
         format!(
             "SET ROLE app; ALTER TABLE outbox ADD {column} text; ALTER TABLE {TABLE} ADD {column} text; RESET ROLE"
         )
     };
-    it.run(&migration("tenant")).await;
-    assert_eq!(it.value("SELECT has_schema_privilege('app', 'pgoutbox', 'CREATE')").await, "f");
-
-    // As an earlier release left it.
-    it.run(&format!("ALTER TABLE {TABLE} OWNER TO admin")).await;
-    assert!(
-        check(&it.settings).await.fix("warning", &["belongs to admin"]).contains("OWNER TO app")
+    fixture.run(&migration("tenant")).await;
+    assert_eq!(
+        fixture.value("SELECT has_schema_privilege('app', 'pgoutbox', 'CREATE')").await,
+        "f"
     );
-    assert!(as_admin(&it.settings, "init", &[]).contains("changed"));
-    it.run(&migration("region")).await;
 
-    let mut relay = Relay::streaming(&it.settings).await;
-    it.add("first", "0").await;
+    // An earlier release left the administrator as the schedule table's owner. `check` reports that, and `init` repairs it.
+    fixture.run(&format!("ALTER TABLE {TABLE} OWNER TO admin")).await;
+    assert!(
+        check(&fixture.settings)
+            .await
+            .fix("warning", &["belongs to admin"])
+            .contains("OWNER TO app")
+    );
+    assert!(as_admin(&fixture.settings, "init", &[]).contains("changed"));
+    fixture.run(&migration("region")).await;
+
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.add("first", "0").await;
     assert_eq!(types(&mut relay, 1).await, ["first"]);
     relay.terminate().await;
-    it.database.drop_slots().await;
-    it.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'k', 'missed')").await;
-    it.command("recover", &[]).unwrap();
-    let mut relay = Relay::start(&it.settings);
-    wait_until("the backfill", async || {
-        relay.printed().into_iter().find(|it| it["event_type"] == "missed")
-    })
-    .await;
-    let dry_run = ["--to", "2", "--dry-run", "--url", &url];
-    wait_until("the end of the backfill", async || it.command("reshard", &dry_run).ok()).await;
 
-    it.settings = it.settings.with_shards(2);
-    as_admin(&it.settings, "reshard", &["--to", "2"]);
-    relay.kill();
-    let mut shards = [0, 1].map(|shard| Relay::start_shard(&it.settings, shard));
-    it.add("sharded", "0").await;
-    wait_until("the event", async || {
-        shards.iter().flat_map(Relay::printed).find(|it| it["event_type"] == "sharded")
+    // Lose the slot, and recover the row that it has missed.
+    fixture.database.drop_slots().await;
+    fixture.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'k', 'missed')").await;
+    fixture.command("recover", &[]).unwrap();
+    let mut relay = Relay::start(&fixture.settings);
+    wait_until("the backfill", async || {
+        relay.printed().into_iter().find(|event| event["event_type"] == "missed")
     })
     .await;
-    it.command("wait", &[]).unwrap();
+    // `reshard` is refused until the backfill has ended.
+    let dry_run = ["--to", "2", "--dry-run", "--url", &url];
+    wait_until("the end of the backfill", async || fixture.command("reshard", &dry_run).ok()).await;
+
+    fixture.settings = fixture.settings.with_shards(2);
+    as_admin(&fixture.settings, "reshard", &["--to", "2"]);
+    relay.kill();
+    let mut shards = [0, 1].map(|shard| Relay::start_shard(&fixture.settings, shard));
+    fixture.add("sharded", "0").await;
+    wait_until("the event", async || {
+        shards.iter().flat_map(Relay::printed).find(|event| event["event_type"] == "sharded")
+    })
+    .await;
+    fixture.command("wait", &[]).unwrap();
+
     for shard in &mut shards {
         shard.terminate().await;
     }
-    as_admin(&it.settings, "drop", &[]);
-    assert_eq!(it.value("SELECT count(*) FROM pg_replication_slots").await, "0");
+    as_admin(&fixture.settings, "drop", &[]);
+    assert_eq!(fixture.value("SELECT count(*) FROM pg_replication_slots").await, "0");
 }

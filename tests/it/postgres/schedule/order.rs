@@ -1,4 +1,8 @@
-//! What delays a due row, and what does not.
+//! Tests that a scheduled row which cannot be moved to the outbox yet delays the later rows of its key, and no others.
+//!
+//! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
+//! overdue. `add_events` takes comma-separated types and uses the key `k`.
+//! A `follower` is a later event of the delayed key, and `free` is an event of an unaffected key.
 
 use serde_json::json;
 
@@ -14,89 +18,100 @@ on_postgres!(
 );
 on_each_postgres!(a_mass_cancellation_delays_only_its_keys);
 
+/// The outbox has a foreign key to the aggregate's row, so the application's lock on that row blocks the move.
 async fn a_locked_aggregate_keeps_its_order(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    let it = Schedule::on(&postgres).await;
-    it.init().unwrap();
-    it.run("CREATE TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('k'), ('free'); ALTER TABLE outbox ADD FOREIGN KEY (aggregate_id) REFERENCES orders").await;
-    // Older rows are retried less often.
-    it.run(&format!(
+    let fixture = Schedule::on(&postgres).await;
+    fixture.init().unwrap();
+    fixture.run("CREATE TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('k'), ('free'); ALTER TABLE outbox ADD FOREIGN KEY (aggregate_id) REFERENCES orders").await;
+    // The events 1 to 40 became due 100 ms apart. Older rows are retried less often, so newer ones could overtake them.
+    fixture.run(&format!(
         "INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at, schedule_created_at)
          SELECT 'order', 'k', n, at, at FROM generate_series(1, 40) AS n, LATERAL (SELECT now() - (40 - n) * interval '100 ms' AS at) AS due"
     ))
     .await;
-    it.add_for("free", "free", "0").await;
-    let application = it.database.connect().await;
+    fixture.add_for("free", "free", "0").await;
+
+    let application = fixture.database.connect().await;
     application.run("BEGIN; SELECT FROM orders WHERE id = 'k' FOR UPDATE").await;
-    let mut relay = Relay::start(&it.settings);
+    let mut relay = Relay::start(&fixture.settings);
     assert_eq!(types(&mut relay, 1).await, ["free"]);
     application.run("COMMIT").await;
-    it.add("41", "0").await;
+    fixture.add("41", "0").await;
     assert_eq!(types(&mut relay, 42).await[1..], Vec::from_iter((1..=41).map(|n| n.to_string())));
 }
 
 async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    let it = Schedule::on(&postgres).await;
-    it.init().unwrap();
-    it.add("earlier,held", "-1 min").await;
-    // More than a batch.
-    it.add(&["follower"; 3000].join(","), "-1 min").await;
-    it.add_for("conflicting", &["conflicting"; 100].join(","), "0").await;
-    it.add_for("free", "free", "0").await;
-    let application = it.database.connect().await;
+    let fixture = Schedule::on(&postgres).await;
+    fixture.init().unwrap();
+    fixture.add("earlier,held", "-1 min").await;
+    // The followers are more than the relay moves in one batch.
+    fixture.add(&["follower"; 3000].join(","), "-1 min").await;
+    fixture.add_for("conflicting", &["conflicting"; 100].join(","), "0").await;
+    fixture.add_for("free", "free", "0").await;
+
+    // The open transaction locks the row `held`, and occupies the outbox IDs of the `conflicting` rows.
+    let application = fixture.database.connect().await;
     application.run(&format!(
         "BEGIN; DELETE FROM {TABLE} WHERE event_type = 'held';
          INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, event_type FROM {TABLE} WHERE event_type = 'conflicting'"
     )).await;
-    let mut relay = Relay::start(&it.settings);
+    let mut relay = Relay::start(&fixture.settings);
     assert_eq!(types(&mut relay, 2).await, ["earlier", "free"]);
+
     application.run("ROLLBACK").await;
+    // Wait for all events: 3,000 followers, 100 conflicting ones, and the three others.
     let mut sent = types(&mut relay, 3103).await;
-    sent.retain(|it| it != "conflicting");
+    sent.retain(|event_type| event_type != "conflicting");
     sent.dedup();
     assert_eq!(sent, ["earlier", "free", "held", "follower"]);
 }
 
-/// The new failures make the next scan resume before the follower.
+/// The first row of key `k` is waiting for a retry. Five rows of other keys then fail, which makes the relay's next scan
+/// resume between that row and its follower. The follower must still wait.
 async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) {
-    let it = Schedule::new(server, "", |it| it).await;
-    it.run(
+    let fixture = Schedule::initialized(server).await;
+    fixture.run(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE lock_not_available; END $$;
          CREATE TRIGGER refuse BEFORE INSERT ON outbox FOR EACH ROW WHEN (NEW.event_type = 'locked') EXECUTE FUNCTION refuse()",
     )
     .await;
-    it.add("locked", "-1 min").await;
+    fixture.add("locked", "-1 min").await;
     for key in 0..5 {
-        it.add_for(&key.to_string(), "locked", "-50 s").await;
+        fixture.add_for(&key.to_string(), "locked", "-50 s").await;
     }
-    it.run(&format!("UPDATE {TABLE} SET error = '55P03', schedule_retry_at = 'infinity' WHERE aggregate_id = 'k'")).await;
-    it.add("follower", "-40 s").await;
-    let mut relay = Relay::start(&it.settings);
-    it.wait_for_row("aggregate_id = '4' AND error IS NOT NULL").await;
-    it.add_for("free", "free", "0").await;
+    // Make the row of key `k` look as if it had failed with lock_not_available, and is never due for its retry.
+    fixture.run(&format!("UPDATE {TABLE} SET error = '55P03', schedule_retry_at = 'infinity' WHERE aggregate_id = 'k'")).await;
+    fixture.add("follower", "-40 s").await;
+
+    let mut relay = Relay::start(&fixture.settings);
+    fixture.wait_for_row("aggregate_id = '4' AND error IS NOT NULL").await;
+    fixture.add_for("free", "free", "0").await;
     assert_eq!(types(&mut relay, 1).await, ["free"]);
 }
 
-/// More rows than one scan visits, and more keys than the relay remembers.
+/// An uncommitted deletion locks more rows than one scan of the schedule visits, and more keys than the relay remembers
+/// as delayed. The relay must still reach `free`, and keep `follower` behind `held`.
 async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    let it = Schedule::on(&postgres).await;
-    it.init().unwrap();
+    let fixture = Schedule::on(&postgres).await;
+    fixture.init().unwrap();
     let rows: u64 = sized(45_000, 5_000_000);
-    it.add("held", "-1 hour").await;
-    it.run(&format!(
+    fixture.add("held", "-1 hour").await;
+    fixture.run(&format!(
         "INSERT INTO {TABLE} (aggregate_type, aggregate_id, event_type, deliver_at)
          SELECT 'order', n, 'cancelled', now() - interval '1 min' FROM generate_series(1, {rows}) AS n"
     ))
     .await;
-    it.add("follower", "-30 s").await;
-    it.add_for("free", "free", "-20 s").await;
-    let holder = it.database.connect().await;
-    let canceller = it.database.connect().await;
+    fixture.add("follower", "-30 s").await;
+    fixture.add_for("free", "free", "-20 s").await;
+
+    let holder = fixture.database.connect().await;
+    let canceller = fixture.database.connect().await;
     holder.run(&format!("BEGIN; SELECT FROM {TABLE} WHERE event_type = 'held' FOR UPDATE")).await;
     canceller.run(&format!("BEGIN; DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
-    let mut relay = Relay::start(&it.settings);
+    let mut relay = Relay::start(&fixture.settings);
     assert_eq!(types(&mut relay, 1).await, ["free"]);
     canceller.run("COMMIT").await;
     holder.run("COMMIT").await;
@@ -104,26 +119,30 @@ async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
 }
 
 async fn a_failing_event_does_not_stop_the_schedule(server: Server) {
-    let hook =
-        HttpMock::start(|it| (if it.contains("failing") { 500 } else { 200 }, String::new())).await;
-    let sinks = json!({"out": {"http": {"url": hook.url}}});
-    let it = Schedule::new(server, "", |it| it.with("sinks", sinks)).await;
-    it.add("failing", "0").await;
-    let mut relay = Relay::start(&it.settings);
+    let webhook = HttpMock::start(|request| {
+        (if request.contains("failing") { 500 } else { 200 }, String::new())
+    })
+    .await;
+    let sinks = json!({"out": {"http": {"url": webhook.url}}});
+    let fixture = Schedule::with_settings(server, |settings| settings.with("sinks", sinks)).await;
+    fixture.add("failing", "0").await;
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("blocked").await;
-    it.add_for("other", "healthy", "0").await;
+    fixture.add_for("other", "healthy", "0").await;
     wait_until("the event of another key", async || {
-        hook.take_requests().into_iter().find(|it| it.contains("healthy"))
+        webhook.take_requests().into_iter().find(|request| request.contains("healthy"))
     })
     .await;
 }
 
 async fn an_unpublished_table_does_not_stop_the_schedule(server: Server) {
     let tables = json!([{"table": "public.outbox", "schedule": true}, {"table": "public.other"}]);
-    let it = Schedule::new(server, "", |it| it.with("source.postgres.tables", tables)).await;
-    let mut relay = Relay::streaming(&it.settings).await;
-    it.run(&format!("ALTER PUBLICATION {} DROP TABLE other", it.database.name())).await;
+    let fixture =
+        Schedule::with_settings(server, |settings| settings.with("source.postgres.tables", tables))
+            .await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.run(&format!("ALTER PUBLICATION {} DROP TABLE other", fixture.database.name())).await;
     relay.wait_state("halted").await;
-    it.add("a", "0").await;
+    fixture.add("a", "0").await;
     assert_eq!(types(&mut relay, 1).await, ["a"]);
 }

@@ -1,4 +1,7 @@
-//! Creating the schedule table.
+//! Tests how `pgoutbox init` and its printed migrations create the schedule table, which holds events until they are due.
+//!
+//! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
+//! overdue. `add_events` takes comma-separated types and uses the key `k`.
 
 use super::{Schedule, types};
 use crate::support::{Relay, Server};
@@ -7,49 +10,58 @@ on_each_postgres!(the_printed_migrations_create_a_usable_schedule_under_any_name
 on_postgres!(init_refuses_a_subscriber_and_row_level_security, a_schedule_belongs_to_one_outbox);
 
 async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: Server) {
-    let mut it = Schedule::without_init(server, "").await;
-    it.settings = it
+    let mut fixture = Schedule::without_init(server, "").await;
+    // The outbox's name has a quote, a format specifier and dollar-quote tags, each of which could break generated SQL.
+    fixture.settings = fixture
         .settings
         .with("source.postgres.tables.0.table", r#"public."O'%s $pgoutbox$ $limit$""#)
         .with(
             "source.postgres.tables.0.schedule",
             serde_json::json!({"table": "scheduled_outbox"}),
         );
-    it.run(&it.command("init", &["--print", "--migration"]).unwrap()).await;
-    it.run("DROP SCHEMA pgoutbox CASCADE").await;
-    it.run(&it.command("init", &["--print", "--migration", "--schedule-only"]).unwrap()).await;
-    it.add("a", "0").await;
-    it.init().unwrap();
-    assert_eq!(types(&mut Relay::start(&it.settings), 1).await, ["a"]);
+    fixture.run(&fixture.command("init", &["--print", "--migration"]).unwrap()).await;
+    fixture.run("DROP SCHEMA pgoutbox CASCADE").await;
+    fixture
+        .run(&fixture.command("init", &["--print", "--migration", "--schedule-only"]).unwrap())
+        .await;
+    fixture.add("a", "0").await;
+    fixture.init().unwrap();
+    assert_eq!(types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
 }
 
+/// A publication of all tables would include the new schedule table, which could break a subscriber that lacks it.
 async fn init_refuses_a_subscriber_and_row_level_security(server: Server) {
-    let mut it =
+    let mut fixture =
         Schedule::without_init(server, "CREATE PUBLICATION everything FOR ALL TABLES").await;
-    assert!(it.init().unwrap_err().contains("publication everything"));
-    it.settings = it
+    assert!(fixture.init().unwrap_err().contains("publication everything"));
+    fixture.settings = fixture
         .settings
         .with("source.postgres.tables.0.schedule", serde_json::json!({"allow_published": true}));
-    it.run("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY").await;
-    assert!(it.init().unwrap_err().contains("row-level security"));
-    it.run("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY").await;
-    it.init().unwrap();
+    fixture.run("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY").await;
+    assert!(fixture.init().unwrap_err().contains("row-level security"));
+    fixture.run("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY").await;
+    fixture.init().unwrap();
 }
 
 async fn a_schedule_belongs_to_one_outbox(server: Server) {
-    let mut it = Schedule::new(server, "", |it| it).await;
-    it.add("a", "0").await;
+    let mut fixture = Schedule::initialized(server).await;
+    fixture.add("a", "0").await;
+
+    // Another outbox, `events`, cannot use the schedule table of `outbox`.
     let tables =
         serde_json::json!([{"table": "public.events", "schedule": {"table": "scheduled_outbox"}}]);
-    it.settings = it.settings.with("source.postgres.tables", tables);
-    assert!(it.init().unwrap().contains("belongs to the outbox `public.outbox`"));
-    assert!(it.command("wait", &[]).unwrap_err().contains("belongs to"));
+    fixture.settings = fixture.settings.with("source.postgres.tables", tables);
+    assert!(fixture.init().unwrap().contains("belongs to the outbox `public.outbox`"));
+    assert!(fixture.command("wait", &[]).unwrap_err().contains("belongs to"));
 
-    it.run("ALTER TABLE outbox RENAME TO retired").await;
-    let kept = it.settings.clone();
-    it.settings = it.settings.with("source.postgres.tables.0.schedule", true);
-    assert!(it.init().unwrap().contains("the outbox of pgoutbox.scheduled_outbox was renamed"));
-    it.settings = kept;
-    it.init().unwrap();
-    assert_eq!(types(&mut Relay::start(&it.settings), 1).await, ["a"]);
+    // Once `outbox` is renamed, `init` reports the orphaned schedule table. `events` takes it over if it names it explicitly.
+    fixture.run("ALTER TABLE outbox RENAME TO retired").await;
+    let with_explicit_schedule_table = fixture.settings.clone();
+    fixture.settings = fixture.settings.with("source.postgres.tables.0.schedule", true);
+    assert!(
+        fixture.init().unwrap().contains("the outbox of pgoutbox.scheduled_outbox was renamed")
+    );
+    fixture.settings = with_explicit_schedule_table;
+    fixture.init().unwrap();
+    assert_eq!(types(&mut Relay::start(&fixture.settings), 1).await, ["a"]);
 }
