@@ -1,4 +1,4 @@
-//! The delivery guarantees and the life cycle of a relay.
+//! Tests the delivery guarantees and the lifecycle of a relay, with real databases and brokers.
 
 pub(crate) mod checked;
 pub(crate) mod cases;

@@ -1,4 +1,5 @@
-//! What else than rows written here reaches the relay, or must not.
+//! Tests optional features of the WAL source: status columns, logical messages, the filter on replication origins, and
+//! tables that a pattern selects.
 
 mod marks;
 mod messages;

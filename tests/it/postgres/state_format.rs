@@ -1,4 +1,6 @@
-//! Stored state that is older or newer than the binary.
+//! Tests stored state whose format is older or newer than the binary's.
+//!
+//! The binary writes format 2, and must refuse format 3. Format 0 is the oldest, and has no table for parked events.
 
 use serde_json::{Value, json};
 
@@ -12,6 +14,7 @@ on_postgres!(
     format_0_still_detects_a_lost_slot,
 );
 
+/// Downgrades freshly initialized state to format 0.
 const TO_FORMAT_0: &str = "
     DROP TABLE pgoutbox.parked;
     DELETE FROM pgoutbox.relay WHERE slot LIKE '%/state';
@@ -19,7 +22,7 @@ const TO_FORMAT_0: &str = "
         DROP published_of, DROP home, DROP epoch, DROP polled, DROP held_by, DROP held_until, DROP resend,
         DROP format, DROP probe_epoch";
 
-/// A relay that has a route only for orders, after `sql` has changed its state.
+/// Initializes a relay that has a route only for orders, and then runs `sql`, which may be empty, to edit its state.
 async fn initialized(server: Server, sql: &str) -> (Database, Settings) {
     let database = Database::create(server, "format").await;
     database.create_outbox().await;
@@ -34,14 +37,17 @@ async fn every_command_refuses_a_newer_format(server: Server) {
     assert_refused(server, "UPDATE pgoutbox.relay SET format = 3").await;
 }
 
+/// The checkpoint is the progress that is stored as JSON in the column `polled`. It has its own version number.
 async fn every_command_refuses_a_newer_checkpoint(server: Server) {
     let sql = r#"UPDATE pgoutbox.relay SET polled = '{"version": 3}' WHERE slot LIKE '%/state'"#;
     assert_refused(server, sql).await;
 }
 
+/// Edits the state with `sql`, and asserts that every command then fails and names format 3.
 async fn assert_refused(server: Server, sql: &str) {
     let (database, settings) = initialized(server, sql).await;
     Refusal::of(&settings, &[]).await.says(1, &["state format 3"]);
+
     let commands: [&[&str]; 8] = [
         &["init"],
         &["check"],
@@ -57,6 +63,8 @@ async fn assert_refused(server: Server, sql: &str) {
         assert_eq!(output.status.code(), Some(1), "{words:?}: {output:?}");
         assert!(format!("{output:?}").contains("state format 3"), "{words:?}: {output:?}");
     }
+
+    // Not even `drop --force` has removed the slot.
     assert!(database.confirmed().await.is_some());
 }
 
@@ -66,6 +74,7 @@ async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(ser
     database.insert("unrouted", "a", 1).await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
     assert_eq!(status["halted_events"][0]["id"], database.id(1).await);
+    // `hint` is an older name of `fix`, which the status still provides.
     assert!(status["hint"].is_string() && status["hint"] == status["fix"], "{status}");
     let warning: Value =
         serde_json::from_str(&relay.wait_for_log(&["state format 0"]).await).unwrap();
@@ -86,6 +95,7 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
     database.insert("unrouted", "c", 3).await;
     database.insert("order", "d", 4).await;
 
+    // `--skip` applies to the parked event 1 and to event 3, which has no route either. Event 4 is delivered despite it.
     let parked = database.id(1).await;
     let live = database.id(3).await;
     let valid = database.id(4).await;
@@ -101,7 +111,7 @@ async fn format_0_still_detects_a_lost_slot(server: Server) {
     database.insert("order", "a", 1).await;
     database.drop_slots().await;
     assert!(Refusal::of(&settings, &["--init"]).await.fix.contains("pgoutbox recover"));
-    // It migrates the tables, and then reports the lost slot.
+    // `init` migrates the state tables, and then fails because of the lost slot.
     assert!(!Relay::command(&settings, "init", &["--url", &database.admin_url()]).status.success());
     assert!(Relay::command(&settings, "recover", &[]).status.success());
     Relay::streaming(&settings).await.wait_printed(1).await;

@@ -1,4 +1,7 @@
-//! Commands cover the whole set, unless `--shard` selects a member.
+//! Tests that commands cover every shard of a set, unless `--shard` selects one.
+//!
+//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
+//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2. An event number may follow.
 
 use serde_json::Value;
 
@@ -15,17 +18,18 @@ on_postgres!(
 );
 
 async fn status_succeeds_only_if_every_shard_runs(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let set = scene.init(2);
+    let fixture = Scene::new(server, "wal").await;
+    let set = fixture.init(2);
     let mut first = set.start(0);
     first.wait_state("streaming").await;
-    let said = command(&set.settings, "status", &["--json"]).unwrap_err();
+    let output = command(&set.settings, "status", &["--json"]).unwrap_err();
+    // Parse only the leading JSON value, because an error message may follow it.
     let status: Value =
-        serde_json::Deserializer::from_str(&said).into_iter().next().unwrap().unwrap();
+        serde_json::Deserializer::from_str(&output).into_iter().next().unwrap().unwrap();
     let shards = &status["shards"];
     assert_eq!([&shards[0]["running"], &shards[1]["running"]], [true, false], "{status}");
     assert_eq!(shards[0]["status"]["state"], "streaming");
-    assert_eq!(shards[1]["slot"], scene.slot(1, 2));
+    assert_eq!(shards[1]["slot"], fixture.slot(1, 2));
     command(&set.settings, "status", &["--shard", "0"]).unwrap();
 
     let mut second = set.start(1);
@@ -34,48 +38,50 @@ async fn status_succeeds_only_if_every_shard_runs(server: Server) {
 }
 
 async fn check_finds_a_fault_in_any_shard(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    scene.topics.create("order", 1, 1, &[]).await;
-    let set = scene.init(2);
+    let fixture = Scene::new(server, "wal").await;
+    // The topic has one partition and one replica.
+    fixture.topics.create("order", 1, 1, &[]).await;
+    let set = fixture.init(2);
     command(&set.settings, "check", &[]).unwrap();
-    let publication = scene.slot(1, 2);
-    scene.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
-    let said = command(&set.settings, "check", &[]).unwrap_err();
-    assert!(said.contains(&publication), "{said}");
+
+    let publication = fixture.slot(1, 2);
+    fixture.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
+    let output = command(&set.settings, "check", &[]).unwrap_err();
+    assert!(output.contains(&publication), "{output}");
     command(&set.settings, "check", &["--shard", "0"]).unwrap();
 }
 
 async fn parked_lists_and_skips_the_events_of_every_shard(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let set = scene.init(2);
-    scene.insert_oversized(0, 2, 1).await;
-    scene.insert_oversized(1, 2, 2).await;
+    let fixture = Scene::new(server, "wal").await;
+    let set = fixture.init(2);
+    fixture.insert_oversized(0, 2, 1).await;
+    fixture.insert_oversized(1, 2, 2).await;
     let _relays = set.streaming().await;
-    scene.database.wait_parked([1, 2]).await;
+    fixture.database.wait_parked([1, 2]).await;
     assert_eq!(listed(&set.settings, &[]).len(), 2);
     assert_eq!(listed(&set.settings, &["--shard", "1"]).len(), 1);
 
     let plan = command(&set.settings, "resend", &["--all"]).unwrap_err();
     assert!(plan.contains("2 events whose key has parked events"), "{plan}");
 
-    skip(&set.settings, &[&scene.database.id(1).await, &scene.database.id(2).await]);
-    scene.database.wait_parked([]).await;
-    assert_eq!(scene.database.parked("skipped").await, [1, 2]);
+    skip(&set.settings, &[&fixture.database.id(1).await, &fixture.database.id(2).await]);
+    fixture.database.wait_parked([]).await;
+    assert_eq!(fixture.database.parked("skipped").await, [1, 2]);
 }
 
 async fn resend_reaches_every_shard(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let set = scene.init(2);
-    scene.insert(0, 2, 1).await;
-    scene.insert(1, 2, 2).await;
+    let fixture = Scene::new(server, "wal").await;
+    let set = fixture.init(2);
+    fixture.insert(0, 2, 1).await;
+    fixture.insert(1, 2, 2).await;
     let _relays = set.streaming().await;
-    let mut reader = Reader::new(&scene.topics);
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_count(2);
 
     let plan = command(&set.settings, "resend", &["--all", "--shard", "1", "--dry-run"]).unwrap();
     assert!(plan.contains("1 event to") && plan.contains("only 1 of its 2 shards"), "{plan}");
     let plan = command(&set.settings, "resend", &["--all", "--strict"]).unwrap();
-    assert!(plan.contains(&format!("2 events to `{}`", scene.topics.name("order"))), "{plan}");
+    assert!(plan.contains(&format!("2 events to `{}`", fixture.topics.name("order"))), "{plan}");
     let resent = reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
     let mut resent: Vec<_> = resent.map(crate::support::Record::text).collect();
     resent.sort_unstable();
@@ -83,28 +89,30 @@ async fn resend_reaches_every_shard(server: Server) {
 }
 
 async fn verify_compares_the_events_of_every_shard(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let set = scene.init(2);
-    scene.insert(0, 2, 1).await;
-    scene.insert(1, 2, 2).await;
+    let fixture = Scene::new(server, "wal").await;
+    let set = fixture.init(2);
+    fixture.insert(0, 2, 1).await;
+    fixture.insert(1, 2, 2).await;
     let _relays = set.streaming().await;
-    Reader::new(&scene.topics).read_count(2);
+    Reader::new(&fixture.topics).read_count(2);
+
     let verify = |arguments: &[&str]| -> Value {
-        let said = command(&set.settings, "verify", &[arguments, &["--json"]].concat());
-        serde_json::from_str(&said.unwrap()).unwrap()
+        let output = command(&set.settings, "verify", &[arguments, &["--json"]].concat());
+        serde_json::from_str(&output.unwrap()).unwrap()
     };
     wait_until("both events to be compared", async || (verify(&[])["events"] == 2).then_some(()))
         .await;
+    // `unknown` counts the records that match no row.
     assert_eq!(verify(&[])["unknown"]["count"], 0);
     assert_eq!(verify(&["--shard", "1"])["events"], 1);
 }
 
 async fn drop_removes_the_whole_set_and_no_single_member(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let set = scene.init(2);
-    let before = scene.objects().await;
-    scene.admin(&set.settings, "drop", &["--slot", &scene.slot(1, 2)]).unwrap_err();
-    assert_eq!(scene.objects().await, before);
-    scene.admin(&set.settings, "drop", &[]).unwrap();
-    assert_eq!(scene.objects().await, [""; 0]);
+    let fixture = Scene::new(server, "wal").await;
+    let set = fixture.init(2);
+    let before = fixture.objects().await;
+    fixture.admin(&set.settings, "drop", &["--slot", &fixture.slot(1, 2)]).unwrap_err();
+    assert_eq!(fixture.objects().await, before);
+    fixture.admin(&set.settings, "drop", &[]).unwrap();
+    assert_eq!(fixture.objects().await, [""; 0]);
 }

@@ -1,4 +1,5 @@
-//! The checker while the count changes, and relays and `reshard` are killed.
+//! Tests that no event is lost or reordered when the number of shards changes under load, while relays and
+//! `pgoutbox reshard` are killed at random.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -19,32 +20,39 @@ async fn killed_resharding_loses_and_reorders_nothing_when_polling(server: Serve
     reshard_with_kills(Scene::new(server, "table").await).await;
 }
 
-/// From 1 to 4, 3 and 1 shards. The seed of the workload also selects the kills.
-async fn reshard_with_kills(scene: Scene) {
-    scene.topics.create("order", 3, 1, &[]).await;
+/// Reshards from 1 shard to 4, then to 3, and back to 1. The seed of the workload also selects the kills.
+async fn reshard_with_kills(fixture: Scene) {
+    // The topic has three partitions and one replica.
+    fixture.topics.create("order", 3, 1, &[]).await;
     let workload = orders();
     let mut random = StdRng::seed_from_u64(workload.seed);
-    let mut old = scene.init(1);
+    let mut old = fixture.init(1);
     let mut old_relays = old.streaming().await;
-    let load = workload.start(&scene.database).await;
-    let mut reader = Reader::new(&scene.topics);
+    let load = workload.start(&fixture.database).await;
+    let mut reader = Reader::new(&fixture.topics);
+
     for count in [4, 3, 1] {
-        let (new, mut new_relays) = (scene.set(count), Vec::new());
-        let state = format!("state {}", scene.slot(0, count));
+        let new = fixture.set(count);
+        let mut new_relays = Vec::new();
+
+        // Interrupt the reshard several times. The new relays start as soon as their stored state exists.
+        let new_state = format!("state {}", fixture.slot(0, count));
         for _ in 0..sized(3, 8) {
-            kill_reshard(&scene, &new, &mut random).await;
+            kill_reshard(&fixture, &new, &mut random).await;
             restart_one(&old, &mut old_relays, &mut random);
             if !new_relays.is_empty() {
                 restart_one(&new, &mut new_relays, &mut random);
-            } else if scene.objects().await.contains(&state) {
+            } else if fixture.objects().await.contains(&new_state) {
                 new_relays = new.start_all();
             }
         }
-        scene.reshard(&new).await;
-        scene.assert_only(&new).await;
+
+        fixture.reshard(&new).await;
+        fixture.assert_only(&new).await;
         if new_relays.is_empty() {
             new_relays = new.start_all();
         }
+
         // The old relays still run, and must not deliver.
         for _ in 0..sized(2, 5) {
             let seen = reader.read_to_end().len();
@@ -55,21 +63,25 @@ async fn reshard_with_kills(scene: Scene) {
         old = new;
         old_relays = new_relays;
     }
-    scene.assert_delivered(&load.stop().await);
+
+    fixture.assert_delivered(&load.stop().await);
 }
 
-/// Kills `reshard` a few probes after a random line of its output, unless it finishes first.
-async fn kill_reshard(scene: &Scene, to: &Set, random: &mut StdRng) {
-    let lines = random.random_range(0..4);
-    let mut probes = random.random_range(0..20);
-    let mut reshard = scene.start_reshard(to);
+/// Starts `reshard` and kills it at a random moment, unless it finishes first. The kill comes a random number of polls
+/// after the command has printed a random number of lines.
+async fn kill_reshard(fixture: &Scene, to: &Set, random: &mut StdRng) {
+    let min_lines = random.random_range(0..4);
+    let mut polls_left: i32 = random.random_range(0..20);
+    let mut reshard = fixture.start_reshard(to);
     wait_until("the moment to kill `reshard`", async || {
         if let Some(status) = reshard.ended() {
             assert!(status.success(), "{}", reshard.whole_log());
             return Some(());
         }
-        probes -= i32::from(reshard.log().lines().count() >= lines);
-        (probes < 0).then_some(())
+        if reshard.log().lines().count() >= min_lines {
+            polls_left -= 1;
+        }
+        (polls_left < 0).then_some(())
     })
     .await;
     reshard.kill();

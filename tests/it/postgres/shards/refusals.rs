@@ -1,4 +1,6 @@
-//! Configurations that would lose or reorder events are refused before anything is created.
+//! Tests that shard configurations which would lose or reorder events are refused before anything is created.
+//!
+//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
 
 use serde_json::json;
 
@@ -17,11 +19,11 @@ on_postgres!(
 );
 
 async fn another_count_than_the_stored_one_is_refused(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    scene.init(2);
+    let fixture = Scene::new(server, "wal").await;
+    fixture.init(2);
     for count in [1, 3] {
-        let set = scene.set(count);
-        assert_refused(&scene, &set.settings, "init", &[], &["2 shards", "reshard"]).await;
+        let set = fixture.set(count);
+        assert_refused(&fixture, &set.settings, "init", &[], &["2 shards", "reshard"]).await;
         let mut relay = set.start(0);
         assert_eq!(relay.wait_exit().await.code(), Some(1));
         assert!(relay.whole_log().contains("2 shards"));
@@ -29,85 +31,100 @@ async fn another_count_than_the_stored_one_is_refused(server: Server) {
 }
 
 async fn another_column_than_the_stored_one_is_refused(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let mut set = scene.init(2);
+    let fixture = Scene::new(server, "wal").await;
+    let mut set = fixture.init(2);
     set.settings = set.settings.with("source.postgres.shard.column", "aggregate_type");
-    assert_refused(&scene, &set.settings, "init", &[], &["aggregate_id", "aggregate_type"]).await;
+    assert_refused(&fixture, &set.settings, "init", &[], &["aggregate_id", "aggregate_type"]).await;
     let mut relay = set.start(0);
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     assert!(relay.whole_log().contains("aggregate_id"));
 }
 
 async fn a_column_outside_the_ordering_key_is_refused(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let settings = scene.set(2).settings.with("source.postgres.shard.column", "seq");
-    assert_refused(&scene, &settings, "init", &[], &["seq", "ordering key"]).await;
+    let fixture = Scene::new(server, "wal").await;
+    let settings = fixture.set(2).settings.with("source.postgres.shard.column", "seq");
+    assert_refused(&fixture, &settings, "init", &[], &["seq", "ordering key"]).await;
 }
 
 async fn an_unsupported_key_type_is_refused(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    scene.database.sql().run("ALTER TABLE outbox ALTER aggregate_id TYPE numeric USING NULL").await;
-    assert_refused(&scene, &scene.set(2).settings, "init", &[], &["aggregate_id", "type"]).await;
+    let fixture = Scene::new(server, "wal").await;
+    fixture
+        .database
+        .sql()
+        .run("ALTER TABLE outbox ALTER aggregate_id TYPE numeric USING NULL")
+        .await;
+    assert_refused(&fixture, &fixture.set(2).settings, "init", &[], &["aggregate_id", "type"])
+        .await;
 }
 
 async fn logical_messages_are_refused(server: Server) {
-    let mut scene = Scene::new(server, "wal").await;
-    scene.settings = scene
+    let mut fixture = Scene::new(server, "wal").await;
+    fixture.settings = fixture
         .settings
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with("routes", json!([{"sink": "events", "topic": "unused"}]));
-    assert_refused(&scene, &scene.set(2).settings, "init", &[], &["messages", "shard"]).await;
-    let set = scene.init(1);
-    assert_refused(&scene, &set.settings, "reshard", &["--to", "2"], &["messages"]).await;
+    assert_refused(&fixture, &fixture.set(2).settings, "init", &[], &["messages", "shard"]).await;
+    let set = fixture.init(1);
+    assert_refused(&fixture, &set.settings, "reshard", &["--to", "2"], &["messages"]).await;
 }
 
 async fn reshard_refuses_a_hand_made_row_filter(server: Server) {
     for mode in MODES {
-        let scene = Scene::new(server, mode).await;
+        let fixture = Scene::new(server, mode).await;
         let create = format!(
             "CREATE PUBLICATION {} FOR TABLE outbox WHERE (type <> 'audit') WITH (publish = 'insert')",
-            scene.database.name()
+            fixture.database.name()
         );
-        scene.database.sql().run(&create).await;
-        let set = scene.init(1);
-        assert_refused(&scene, &set.settings, "reshard", &["--to", "2"], &["row filter"]).await;
+        fixture.database.sql().run(&create).await;
+        let set = fixture.init(1);
+        assert_refused(&fixture, &set.settings, "reshard", &["--to", "2"], &["row filter"]).await;
     }
 }
 
+/// The configuration no longer has `messages`, but the stored state still says that the relay streams logical messages.
 async fn reshard_refuses_a_relay_that_still_streams_messages(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let plain =
-        scene.settings.clone().with("routes", json!([{"sink": "events", "topic": "unused"}]));
+    let fixture = Scene::new(server, "wal").await;
+    let without_messages =
+        fixture.settings.clone().with("routes", json!([{"sink": "events", "topic": "unused"}]));
     let with_messages =
-        plain.clone().with("source.postgres.messages", json!([{"prefix": "outbox"}]));
-    scene.admin(&with_messages, "init", &[]).unwrap();
-    assert_refused(&scene, &plain, "reshard", &["--to", "2", "--dry-run"], &["prefix `outbox`"])
-        .await;
+        without_messages.clone().with("source.postgres.messages", json!([{"prefix": "outbox"}]));
+    fixture.admin(&with_messages, "init", &[]).unwrap();
+    assert_refused(
+        &fixture,
+        &without_messages,
+        "reshard",
+        &["--to", "2", "--dry-run"],
+        &["prefix `outbox`"],
+    )
+    .await;
 }
 
 async fn a_replaced_shard_column_halts_a_poller(server: Server) {
-    let scene = Scene::new(server, "table").await;
-    let mut relay = scene.init(2).start(0);
+    let fixture = Scene::new(server, "table").await;
+    let mut relay = fixture.init(2).start(0);
     relay.wait_state("streaming").await;
+
     let swap = "ALTER TABLE outbox RENAME aggregate_id TO old_id; ALTER TABLE outbox ADD aggregate_id text";
-    scene.database.sql().run(swap).await;
+    fixture.database.sql().run(swap).await;
     relay.wait_state("halted").await;
     relay.wait_for_log(&["was replaced or converted"]).await;
-    let merged = scene.set(1);
-    scene.reshard(&merged).await;
-    scene.assert_only(&merged).await;
+
+    // Resharding to a single relay, which needs no shard column, still works.
+    let merged = fixture.set(1);
+    fixture.reshard(&merged).await;
+    fixture.assert_only(&merged).await;
 }
 
-/// The command fails with all of `words`, and creates nothing.
+/// Asserts that the command fails with an error that contains all of `words`, and creates no slot, publication or state.
 async fn assert_refused(
-    scene: &Scene,
+    fixture: &Scene,
     settings: &Settings,
     command: &str,
     arguments: &[&str],
     words: &[&str],
 ) {
-    let before = scene.objects().await;
-    let error = scene.admin(settings, command, arguments).unwrap_err();
+    let before = fixture.objects().await;
+    let error = fixture.admin(settings, command, arguments).unwrap_err();
     assert!(words.iter().all(|word| error.contains(word)), "{words:?} in {error}");
-    assert_eq!(scene.objects().await, before);
+    assert_eq!(fixture.objects().await, before);
 }

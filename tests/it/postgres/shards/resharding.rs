@@ -1,4 +1,10 @@
-//! The steps of `pgoutbox reshard`.
+//! Tests the steps of `pgoutbox reshard`.
+//!
+//! The command first creates the new set, which is *pending* until the old set has caught up and has no parked events.
+//! The *handover* then removes the old set's state and activates the new set.
+//!
+//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
+//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2. An event number may follow.
 
 use super::{Scene, Set, orders, succeeds, wait_all};
 use crate::support::{Database, PrivatePostgres, Reader, Server, first_texts, skip, wait_until};
@@ -14,76 +20,80 @@ on_postgres!(
 );
 
 async fn a_dry_run_changes_nothing(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let set = scene.init(1);
-    let before = scene.objects().await;
-    let said = scene.admin(&set.settings, "reshard", &["--to", "2", "--dry-run"]).unwrap();
-    assert!(said.contains('2'), "{said}");
-    assert_eq!(scene.objects().await, before);
+    let fixture = Scene::new(server, "wal").await;
+    let set = fixture.init(1);
+    let before = fixture.objects().await;
+    let plan = fixture.admin(&set.settings, "reshard", &["--to", "2", "--dry-run"]).unwrap();
+    assert!(plan.contains('2'), "{plan}");
+    assert_eq!(fixture.objects().await, before);
 }
 
 async fn reshard_waits_for_a_parked_event(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let old = scene.init(1);
-    let new = scene.set(2);
-    scene.insert_oversized(1, 2, 1).await;
-    scene.insert(1, 2, 2).await;
+    let fixture = Scene::new(server, "wal").await;
+    let old = fixture.init(1);
+    let new = fixture.set(2);
+    fixture.insert_oversized(1, 2, 1).await;
+    fixture.insert(1, 2, 2).await;
     let _old_relays = old.streaming().await;
-    scene.database.wait_parked([1, 2]).await;
+    fixture.database.wait_parked([1, 2]).await;
 
-    let mut reshard = scene.start_reshard(&new);
+    let mut reshard = fixture.start_reshard(&new);
     reshard.wait_for_log(&["waiting", "parked"]).await;
-    skip(&old.settings, &[&scene.database.id(1).await]);
+    skip(&old.settings, &[&fixture.database.id(1).await]);
     succeeds(reshard).await;
-    assert_eq!(first_texts(Reader::new(&scene.topics).read_count(1)), ["{\"n\": 2}"]);
+    assert_eq!(first_texts(Reader::new(&fixture.topics).read_count(1)), ["{\"n\": 2}"]);
 }
 
 async fn a_skipped_event_stays_skipped_in_its_new_shard(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let old = scene.init(1);
-    let new = scene.set(2);
+    let fixture = Scene::new(server, "wal").await;
+    let old = fixture.init(1);
+    let new = fixture.set(2);
     // The event is written after the new slots, so the new set reads it again.
-    leave_pending(&scene, &new).await;
-    scene.insert_oversized(1, 2, 1).await;
+    leave_pending(&fixture, &new).await;
+    fixture.insert_oversized(1, 2, 1).await;
     let _old_relays = old.streaming().await;
-    scene.database.wait_parked([1]).await;
-    skip(&old.settings, &[&scene.database.id(1).await]);
-    scene.topics.configure("order", &[]).await;
-    scene.reshard(&new).await;
+    fixture.database.wait_parked([1]).await;
+    skip(&old.settings, &[&fixture.database.id(1).await]);
+    // Lift the topic's size limit, so that event 1 would be delivered if the new shard sent it.
+    fixture.topics.configure("order", &[]).await;
+    fixture.reshard(&new).await;
 
     let _new_relays = new.streaming().await;
-    scene.insert(1, 2, 2).await;
-    assert_eq!(first_texts(Reader::new(&scene.topics).read_count(1)), ["{\"n\": 2}"]);
+    fixture.insert(1, 2, 2).await;
+    assert_eq!(first_texts(Reader::new(&fixture.topics).read_count(1)), ["{\"n\": 2}"]);
+    // The record of the skipped event now belongs to the new shard.
     let slot = "SELECT string_agg(slot, ' ') FROM pgoutbox.parked WHERE fate = 'skipped'";
-    assert_eq!(scene.database.sql().value(slot).await, Some(scene.slot(1, 2)));
+    assert_eq!(fixture.database.sql().value(slot).await, Some(fixture.slot(1, 2)));
 }
 
 async fn a_pending_reshard_can_be_cancelled(server: Server) {
-    let scene = Scene::new(server, "wal").await;
-    let old = scene.init(2);
-    let before = scene.objects().await;
-    scene.insert(1, 2, 1).await;
-    leave_pending(&scene, &scene.set(3)).await;
-    assert_ne!(scene.objects().await, before);
+    let fixture = Scene::new(server, "wal").await;
+    let old = fixture.init(2);
+    let before = fixture.objects().await;
+    fixture.insert(1, 2, 1).await;
+    leave_pending(&fixture, &fixture.set(3)).await;
+    assert_ne!(fixture.objects().await, before);
 
-    scene.reshard(&old).await;
-    assert_eq!(scene.objects().await, before);
+    // Resharding to the current count cancels the pending reshard.
+    fixture.reshard(&old).await;
+    assert_eq!(fixture.objects().await, before);
     let _relays = old.streaming().await;
-    Reader::new(&scene.topics).read_count(1);
+    Reader::new(&fixture.topics).read_count(1);
 }
 
 async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
-    let mut scene = Scene::new(server, "wal").await;
-    scene.settings = scene.settings.with("monitor.interval", "300ms");
-    scene.topics.create("order", 1, 1, &[]).await;
-    let old = scene.init(1);
-    let new = scene.set(2);
-    scene.insert(1, 2, 1).await;
-    leave_pending(&scene, &new).await;
-    scene.insert(1, 2, 2).await;
+    let mut fixture = Scene::new(server, "wal").await;
+    fixture.settings = fixture.settings.with("monitor.interval", "300ms");
+    // The topic has one partition and one replica.
+    fixture.topics.create("order", 1, 1, &[]).await;
+    let old = fixture.init(1);
+    let new = fixture.set(2);
+    fixture.insert(1, 2, 1).await;
+    leave_pending(&fixture, &new).await;
+    fixture.insert(1, 2, 2).await;
     let mut new_relays = new.start_all();
     wait_all(&mut new_relays, "standby").await;
-    let mut reader = Reader::new(&scene.topics);
+    let mut reader = Reader::new(&fixture.topics);
     assert!(reader.read_to_end().is_empty());
 
     let mut old_relay = old.streaming().await.remove(0);
@@ -91,66 +101,73 @@ async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
         (old_relay.metric("pgoutbox_resharding", &[]).await == Some(1.0)).then_some(())
     })
     .await;
-    scene.reshard(&new).await;
+    fixture.reshard(&new).await;
     wait_all(&mut new_relays, "streaming").await;
     old_relay.wait_state("halted").await;
     old_relay.wait_for_log(&["2 shards"]).await;
-    scene.insert(1, 2, 3).await;
+    fixture.insert(1, 2, 3).await;
     let records = reader.read_until("three events", |records| first_texts(records).len() == 3);
     assert_eq!(first_texts(records), ["{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]);
 }
 
 async fn a_table_polled_by_status_column_is_resharded(server: Server) {
-    let scene = Scene::new(server, "table").await;
-    let sql = scene.database.sql();
+    let fixture = Scene::new(server, "table").await;
+    let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
-    scene.topics.create("order", 3, 1, &[]).await;
-    let old = scene.init(2);
-    let new = scene.set(3);
+    fixture.topics.create("order", 3, 1, &[]).await;
+    let old = fixture.init(2);
+    let new = fixture.set(3);
     let _old_relays = old.streaming().await;
-    let load = orders().start(&scene.database).await;
-    let mut reader = Reader::new(&scene.topics);
+    let load = orders().start(&fixture.database).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_count(30);
 
-    scene.reshard(&new).await;
+    fixture.reshard(&new).await;
     let _new_relays = new.streaming().await;
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 30);
-    scene.assert_delivered(&load.stop().await);
+    fixture.assert_delivered(&load.stop().await);
     let marked = "SELECT 1 FROM outbox HAVING bool_and(processed_at IS NOT NULL)";
     wait_until("every row to be marked", async || sql.value(marked).await).await;
 }
 
+/// A relay normally *adopts* a slot that has no stored state, by creating state for it. If the handover has just deleted
+/// that state, adopting the slot would leave two sets delivering the same rows.
 async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(server: Server) {
     // On the shared server, the open transaction would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "shards").await;
-    let scene = Scene::in_database(database, "wal").await;
-    let old = scene.init(1);
-    let name = scene.slot(0, 1);
-    scene.insert(1, 2, 1).await;
-    leave_pending(&scene, &scene.set(2)).await;
+    let fixture = Scene::in_database(database, "wal").await;
+    let old = fixture.init(1);
+    let name = fixture.slot(0, 1);
+    fixture.insert(1, 2, 1).await;
+    leave_pending(&fixture, &fixture.set(2)).await;
     let mut relay = old.streaming().await.remove(0);
-    // The lock stops the relay after it has checked the shard count, and before it reads its state.
-    let handover = scene.database.connect().await;
-    let end = format!(
+
+    // Force a reconnect while `pg_publication_rel` is locked. The lock stops the relay in its preflight, after it has
+    // checked the shard count and before it reads its state.
+    let handover = fixture.database.connect().await;
+    let terminate_walsender = format!(
         "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '{name}'"
     );
-    let is_waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
+    let is_blocked_in_preflight =
+        "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
                       AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";
-    // An earlier query can wait for the lock instead, and the test then tries again.
-    // The same holds for a login that rebuilds the catalog cache, which `pg_stat_activity` does not show yet.
-    let is_elsewhere = "SELECT 1 FROM pg_locks JOIN pg_database ON pg_database.oid = database
+    // The lock can instead block an earlier query, or a login that rebuilds the catalog cache, which `pg_stat_activity`
+    // does not show yet. This query detects both cases, and the test then tries again.
+    let is_blocked_elsewhere =
+        "SELECT 1 FROM pg_locks JOIN pg_database ON pg_database.oid = database
                         WHERE datname = current_database() AND waitstart < now() - interval '5 s'";
-    let sql = scene.database.sql();
+    let sql = fixture.database.sql();
     for attempt in 1.. {
         handover.run("BEGIN; LOCK pg_publication_rel").await;
-        sql.run(&end).await;
-        let waiter = format!("{is_waiting} UNION ALL {is_elsewhere}");
+        sql.run(&terminate_walsender).await;
+        let waiter = format!("{is_blocked_in_preflight} UNION ALL {is_blocked_elsewhere}");
         wait_until("the preflight", async || sql.value(&waiter).await).await;
-        if sql.value(is_waiting).await.is_some() {
+        if sql.value(is_blocked_in_preflight).await.is_some() {
             break;
         }
+
         handover.run("ROLLBACK").await;
         assert!(attempt < 5, "the relay never reached its preflight: {}", relay.log());
         let is_active =
@@ -158,21 +175,24 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
         wait_until("a new walsender", async || sql.value(&is_active).await).await;
         relay.wait_state("streaming").await;
     }
-    let switch = format!(
+
+    // Perform the handover by hand, which also releases the lock. A state row keeps its shard in the column `resend`.
+    let handover_sql = format!(
         "DELETE FROM pgoutbox.relay WHERE slot IN ('{name}', '{name}/state');
          UPDATE pgoutbox.relay SET resend = jsonb_set(resend, '{{shard,is_pending}}', 'false')
          WHERE slot LIKE '%/state';
          COMMIT"
     );
-    handover.run(&switch).await;
+    handover.run(&handover_sql).await;
 
     relay.wait_for_log(&["is relayed by 2 shards"]).await;
-    assert!(!scene.objects().await.contains(&format!("state {name}")), "{}", relay.whole_log());
+    assert!(!fixture.objects().await.contains(&format!("state {name}")), "{}", relay.whole_log());
 }
 
-/// Kills `reshard` while it waits for the old set, which must be stopped and in WAL mode.
-async fn leave_pending(scene: &Scene, to: &Set) {
-    let mut reshard = scene.start_reshard(to);
+/// Leaves the set `to` pending, by killing `reshard` while it waits for the old set. The old set must be stopped and in
+/// WAL mode.
+async fn leave_pending(fixture: &Scene, to: &Set) {
+    let mut reshard = fixture.start_reshard(to);
     // This is the padded label of the progress line, and the start of a slot's quoted name. The word alone also appears
     // if a transaction of another test delays the creation of a slot.
     reshard.wait_for_log(&["waiting  `"]).await;

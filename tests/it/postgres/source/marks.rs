@@ -1,4 +1,4 @@
-//! `mark` with the WAL as the source: rows say that they are sent, for those who look there.
+//! Tests the `mark` setting in WAL mode. The relay sets the status column of processed rows, for applications that read it.
 
 use serde_json::json;
 
@@ -10,7 +10,7 @@ use crate::support::{
 on_each_postgres!(a21_rows_of_quoted_partitions_are_marked_whatever_is_killed);
 on_postgres!(without_the_privilege_events_go_on_and_the_log_says_what_to_type);
 
-/// Two tables: one with the writer's transaction in a column, and one where only PostgreSQL knows it.
+/// Uses two tables: `public.outbox` has the writer's transaction ID in a column, and the partitioned one has only `xmin`.
 async fn a21_rows_of_quoted_partitions_are_marked_whatever_is_killed(server: Server) {
     let database = Database::create(server, "walmarks").await;
     let sql = database.sql();
@@ -25,6 +25,7 @@ async fn a21_rows_of_quoted_partitions_are_marked_whatever_is_killed(server: Ser
              payload jsonb, seq bigserial, xid xid8 DEFAULT pg_current_xact_id(), processed_at timestamptz)"#,
     )
     .await;
+
     let topics = Topics::new(&kafka_brokers(), "walmarks");
     let columns =
         json!({"id": "Id", "aggregate_type": "aggregateType", "aggregate_id": "aggregateId"});
@@ -34,17 +35,19 @@ async fn a21_rows_of_quoted_partitions_are_marked_whatever_is_killed(server: Ser
         {"table": "public.outbox", "mark": "processed_at"},
     ]);
     let settings = Settings::new(&database, &topics).with("source.postgres.tables", tables);
-    // What is there before the first start counts as sent.
+    // A row that exists before `init` counts as processed, so it is marked but not sent.
     sql.run(
         "INSERT INTO outbox (aggregate_type, aggregate_id, payload) VALUES ('order', 'old', '{}')",
     )
     .await;
     Relay::init(&settings, &database.admin_url());
+
     let mut reader = Reader::new(&topics);
     let insert = r#"INSERT INTO "Sales Ops"."OutBox" ("aggregateType", "aggregateId", payload, "Part")
                     SELECT 'sale', n, '{}', n % 2 + 1 FROM generate_series(1, 700) AS n;
                     INSERT INTO outbox (aggregate_type, aggregate_id, payload)
                     SELECT 'order', n, '{}' FROM generate_series(1, 700) AS n"#;
+    // Each turn inserts 1,400 rows but waits for only 1,000 more records, so that the kill can interrupt the relay's work.
     let turns = sized(3, 20);
     for turn in 1..=turns {
         let mut relay = Relay::start(&settings);
@@ -52,16 +55,18 @@ async fn a21_rows_of_quoted_partitions_are_marked_whatever_is_killed(server: Ser
         reader.read_count(turn * 1000);
         relay.kill();
     }
+
     let mut relay = Relay::streaming(&settings).await;
-    // What was sent by then has its mark without another event.
+    // The rows that the killed relays have delivered are marked without a further insert.
     wait_unsent(&database, 0).await;
     let ids = reader.read_to_end().iter().map(|it| it.header("id").unwrap().to_owned());
     assert_eq!(ids.collect::<std::collections::HashSet<_>>().len(), turns * 1400);
-    // An idle table is left alone: each row was written twice, and that is all.
-    let written =
+
+    // Each row, including the one from before `init`, was updated exactly once.
+    let count_updates =
         "SELECT sum(n_tup_upd) FROM pg_stat_user_tables WHERE relname IN ('One', 'Two', 'outbox')";
     wait_while_moving("the server's statistics", async || {
-        let updates = sql.value(written).await.unwrap();
+        let updates = sql.value(count_updates).await.unwrap();
         if updates == (turns * 1400 + 1).to_string() { Ok(()) } else { Err(updates) }
     })
     .await;
@@ -78,6 +83,7 @@ async fn without_the_privilege_events_go_on_and_the_log_says_what_to_type(server
     let tables = json!([{"table": "public.outbox", "mark": "processed_at"}]);
     let settings = Settings::new(&database, &topics).with("source.postgres.tables", tables);
     Relay::init(&settings, &database.admin_url());
+
     sql.run(&format!("REVOKE UPDATE (processed_at) ON outbox FROM {}", database.name())).await;
     let checked = Relay::command(&settings, "check", &[]);
     assert!(checked.status.success(), "a warning, no error: {checked:?}");
@@ -87,6 +93,7 @@ async fn without_the_privilege_events_go_on_and_the_log_says_what_to_type(server
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let grant = typed(line["fix"].as_str().unwrap()).remove(0);
     assert!(String::from_utf8_lossy(&checked.stdout).contains(&grant), "{checked:?}");
+
     sql.run(&grant).await;
     database.insert("order", "a", 2).await;
     wait_unsent(&database, 0).await;
@@ -94,14 +101,15 @@ async fn without_the_privilege_events_go_on_and_the_log_says_what_to_type(server
     assert_eq!(relay.log().lines().filter(|line| line.contains("GRANT UPDATE")).count(), 1);
 }
 
+/// Waits until exactly `rows` rows are unmarked, in `public.outbox` and in the partitioned table if that exists.
 async fn wait_unsent(database: &Database, rows: usize) {
-    let unsent = match database.sql().value("SELECT to_regclass('\"Sales Ops\".\"OutBox\"')").await {
+    let count_unmarked = match database.sql().value("SELECT to_regclass('\"Sales Ops\".\"OutBox\"')").await {
         Some(_) => "SELECT (SELECT count(*) FROM outbox WHERE processed_at IS NULL)
                          + (SELECT count(*) FROM \"Sales Ops\".\"OutBox\" WHERE \"Sta\"\"tus\" <> 'sent')",
         None => "SELECT count(*) FROM outbox WHERE processed_at IS NULL",
     };
     wait_while_moving(&format!("{rows} rows without a mark"), async || {
-        let left = database.sql().value(unsent).await.unwrap();
+        let left = database.sql().value(count_unmarked).await.unwrap();
         if left == rows.to_string() { Ok(()) } else { Err(left) }
     })
     .await;

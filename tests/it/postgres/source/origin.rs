@@ -1,4 +1,5 @@
-//! `origin: none`: what was written elsewhere was sent from there.
+//! Tests `origin: none`, which omits the rows that have a replication origin. Such rows were copied from another database,
+//! whose own relay has already delivered them.
 
 use serde_json::Value;
 
@@ -6,7 +7,8 @@ use crate::support::{Database, Refusal, Relay, Server, Settings, wait_until};
 
 on_each_postgres!(a_moved_database_sends_nothing_again);
 
-/// PostgreSQL has the option from 16 on.
+/// Events 1 and 2 arrive through a subscription, and event 3 through a restore. Only the local event 4 is sent.
+/// Before PostgreSQL 16, which added the option, the relay must refuse to start.
 async fn a_moved_database_sends_nothing_again(server: Server) {
     let new = Database::create(server, "new").await;
     new.create_outbox().await;
@@ -35,21 +37,22 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
         old.name()
     ))
     .await;
-    let has = async |count: &str| {
+
+    let wait_for_row_count = async |count: &str| {
         let query = "SELECT count(*) FROM outbox";
         let counted = async || (sql.value(query).await.as_deref() == Some(count)).then_some(());
         wait_until(&format!("{count} rows in the new database"), counted).await;
     };
-    has("1").await;
+    wait_for_row_count("1").await;
     old.insert("order", "a", 2).await;
-    has("2").await;
+    wait_for_row_count("2").await;
     sql.run(&format!(
         "ALTER SUBSCRIPTION {name} DISABLE; ALTER SUBSCRIPTION {name} SET (slot_name = NONE);
          DROP SUBSCRIPTION {name}"
     ))
     .await;
 
-    // As docs/moving.md restores a dump.
+    // Insert a row under a replication origin, which is how docs/moving.md restores a dump.
     let restoring = new.connect().await;
     let origin = format!("{name}_restore");
     restoring.value(&format!("SELECT pg_replication_origin_create('{origin}')")).await;

@@ -1,4 +1,4 @@
-//! A schema for each tenant, each with an outbox of its own.
+//! Tests streaming from one outbox per tenant schema, selected by a pattern, while tenants are added and dropped.
 
 use serde_json::{Value, json};
 
@@ -12,20 +12,21 @@ async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
     database.create_outbox().await;
     let sql = database.sql();
     let name = database.name();
-    let tenant = |number: u32| {
+    let create_tenant_sql = |number: u32| {
         format!(
             "CREATE SCHEMA tenant_{number}; GRANT USAGE ON SCHEMA tenant_{number} TO {name};
              CREATE TABLE tenant_{number}.outbox (LIKE public.outbox INCLUDING ALL);
              GRANT SELECT ON tenant_{number}.outbox TO {name};"
         )
     };
-    let insert = |number: u32| {
+    let insert_sql = |number: u32| {
         format!(
             "INSERT INTO tenant_{number}.outbox (aggregate_type, aggregate_id, type, payload)
              VALUES ('order', 'a', 'happened', '{{\"n\": {number}}}');"
         )
     };
-    sql.run(&tenant(1)).await;
+
+    sql.run(&create_tenant_sql(1)).await;
     let settings = Settings::stdout(&database)
         .with("source.postgres.tables", json!(["tenant_*.outbox"]))
         .with("routes", json!([{"topic": "${@table}"}]))
@@ -35,24 +36,28 @@ async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
     assert_eq!(checked.of("error"), [""; 0]);
     assert!(checked.of("ok").iter().any(|line| line.contains("`tenant_*.outbox` (currently 1)")));
     let mut relay = Relay::streaming(&settings).await;
-    sql.run(&insert(1)).await;
+    sql.run(&insert_sql(1)).await;
     relay.wait_printed(1).await;
 
-    // As the documentation says: nothing is missed, and nothing else is to do.
+    // The documented procedure creates and publishes the table in one transaction. It misses no row and needs no other step.
     let publish = format!("ALTER PUBLICATION {name} ADD TABLE tenant_2.outbox;");
-    sql.run(&format!("BEGIN; {} {publish} {} COMMIT", tenant(2), insert(2))).await;
+    sql.run(&format!("BEGIN; {} {publish} {} COMMIT", create_tenant_sql(2), insert_sql(2))).await;
     let events = relay.wait_printed(2).await;
     let topics: Vec<&Value> = events.iter().map(|event| &event["topic"]).collect();
     assert_eq!(topics, ["tenant_1.outbox", "tenant_2.outbox"]);
+
+    // Dropping a tenant does not stop the relay.
     sql.run("DROP SCHEMA tenant_1 CASCADE").await;
     database.wait_confirmed(database.wal_end().await).await;
 
-    // A tenant that nobody has published is noticed, and so are its first rows.
-    sql.run(&format!("{} {}", tenant(3), insert(3))).await;
+    // A tenant that is not in the publication halts the relay, with a fix that publishes the table.
+    sql.run(&format!("{} {}", create_tenant_sql(3), insert_sql(3))).await;
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains("`tenant_3.outbox`"), "{status}");
     sql.run(&typed(status["fix"].as_str().unwrap())[0]).await;
+
+    // The slot has missed the tenant's first row. A second fix backfills it, and the relay prints the event.
     let line = relay.wait_for_log(&["WARN", "cannot be backfilled automatically"]).await;
     let line: Value = serde_json::from_str(&line).unwrap();
     Relay::follow(&settings, &typed(line["fix"].as_str().unwrap())[0]);
