@@ -1,4 +1,4 @@
-//! A03, duplicates after a crash: `kill -9` of the relay again and again under load.
+//! Tests a relay that is repeatedly killed with SIGKILL under load.
 
 use std::collections::HashSet;
 
@@ -15,12 +15,11 @@ fn kills() -> usize {
     sized(8, 20)
 }
 
-/// Most unsettled events of the relay: what a crash may send twice. More than is written between two
-/// status updates, since what was settled after the last one is sent again as well.
+/// The relay's limit on unsettled events, which bounds the duplicates after a crash. It exceeds what the workload writes
+/// between two status updates, because the events that settled after the last update are redelivered too.
 const WINDOW: usize = 1000;
 
-/// Kills under load lose nothing, reorder nothing, and what is sent again is the same to the
-/// byte and bounded by the window.
+/// No event is lost or reordered. Duplicates are byte-identical to their originals, and the window bounds their number.
 async fn a03_crash_dup(server: Server) {
     let database = Database::create(server, "a03").await;
     database.create_outbox().await;
@@ -33,11 +32,11 @@ async fn a03_crash_dup(server: Server) {
     let mut reader = Reader::new(&topics);
     for kill in 1..=kills() {
         let mut relay = Relay::start(&settings);
-        // Sometimes while it still starts, sometimes long after.
+        // The random count puts some kills into the relay's startup, and others long after it.
         let more = rand::rng().random_range(0..300);
         reader.read_count(reader.records().len() + more);
         if kill == kills() {
-            // What is left to send twice is bounded once the relay has caught up.
+            // The bound on duplicates holds only for a relay that has caught up, so the last one does that first.
             let end = database.wal_end().await;
             database.wait_confirmed(end).await;
         }
@@ -45,16 +44,19 @@ async fn a03_crash_dup(server: Server) {
     }
     let history = load.stop().await;
 
-    let before = reader.read_to_end().len();
+    let records_before_restart = reader.read_to_end().len();
     let _relay = Relay::streaming(&settings).await;
     let records = read_all(&history, &mut reader);
     judge_topics(&history, records, &topics).assert_clean();
-    let again = sent_again(records, before);
-    let bound = WINDOW + 3 * workload.rows.end();
-    assert!(again <= bound, "{again} records were sent again, more than {bound}");
+
+    let duplicates = sent_again(records, records_before_restart);
+    // Only whole transactions are confirmed, so allow a margin of three of the largest ones.
+    let max_rows_per_transaction = workload.rows.end();
+    let bound = WINDOW + 3 * max_rows_per_transaction;
+    assert!(duplicates <= bound, "{duplicates} records were sent again, more than {bound}");
 }
 
-/// How many records from an index on are copies of earlier ones.
+/// Counts the records from index `from` on whose event ID also occurs before that index.
 fn sent_again(records: &[Record], from: usize) -> usize {
     let earlier: HashSet<_> = records[..from].iter().map(|record| record.header("id")).collect();
     records[from..].iter().filter(|record| earlier.contains(&record.header("id"))).count()

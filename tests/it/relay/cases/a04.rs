@@ -1,4 +1,4 @@
-//! A04, confirmed before it was acknowledged: the broker refuses everything for want of replicas.
+//! Tests that the relay confirms no event to PostgreSQL while Kafka rejects it for lack of in-sync replicas.
 
 use serde_json::json;
 
@@ -11,30 +11,35 @@ const ROWS: u32 = 20;
 
 on_postgres!(a04_confirm_before_ack);
 
-/// With the second copy's broker gone nothing is confirmed and the reason is told. Once the topic needs
-/// that copy no more, or the broker is back, everything flows in order.
+/// Two relays write to topics that need two in-sync replicas, and one of the two brokers is killed. Both relays must report
+/// the reason and confirm nothing. One resumes when its topic's minimum is lowered, and the other when the broker returns.
 async fn a04_confirm_before_ack(server: Server) {
     let mut kafka = PrivateKafka::lent_pair().await;
-    let watched = Watched::new().await;
+    let alerts = Watched::new().await;
     let rules = [("sinks_blocked", json!({}))];
-    // An outage parks nothing, so the default policy holds the position as `halt` does.
-    let mut lowered = Story::start(server, &kafka, |settings| settings).await;
-    let mut patient =
-        Story::start(server, &kafka, |settings| watched.settings(settings.halting(), &rules)).await;
+    // One relay would park a rejected event, and the other would halt. An outage parks nothing, so both must behave alike.
+    let mut default_relay = Story::start(server, &kafka, |settings| settings).await;
+    let mut halting_relay =
+        Story::start(server, &kafka, |settings| alerts.settings(settings.halting(), &rules)).await;
+
+    // Kill the broker with index 1, and wait until the cluster reports that one broker is left.
     kafka.kill(1);
     kafka.wait_ready(1).await;
-    lowered.refused().await;
-    patient.refused().await;
-    let topic = patient.topics.name("order");
+    default_relay.refused().await;
+    halting_relay.refused().await;
+    let topic = halting_relay.topics.name("order");
     let words = ["sink `events`", &topic, "in-sync replicas"];
-    watched.fires("PgoutboxBrokerBlocked", &words).await;
-    lowered.topics.configure("order", &[("min.insync.replicas", "1")]).await;
-    lowered.flows().await;
+    alerts.fires("PgoutboxBrokerBlocked", &words).await;
+
+    default_relay.topics.configure("order", &[("min.insync.replicas", "1")]).await;
+    default_relay.flows().await;
+
     kafka.start_again(1).await;
-    patient.flows().await;
-    watched.is_over("PgoutboxBrokerBlocked").await;
+    halting_relay.flows().await;
+    alerts.is_over("PgoutboxBrokerBlocked").await;
 }
 
+/// A running relay with its own database, and a topic that needs two in-sync replicas.
 struct Story {
     relay: Relay,
     topics: Topics,
@@ -45,38 +50,43 @@ impl Story {
     async fn start(
         server: Server,
         kafka: &PrivateKafka,
-        change: impl FnOnce(Settings) -> Settings,
+        adjust_settings: impl FnOnce(Settings) -> Settings,
     ) -> Self {
         let database = Database::create(server, "a04").await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka.brokers(), "a04");
+        // The topic has one partition and two replicas.
         topics.create("order", 1, 2, &[("min.insync.replicas", "2")]).await;
-        // So that status updates come often.
+        // The short timeout makes the relay send status updates often.
         let settings = Settings::new(&database, &topics);
-        let settings = change(settings.with("source.postgres.wal_sender_timeout", "2s"));
+        let settings = adjust_settings(settings.with("source.postgres.wal_sender_timeout", "2s"));
         Relay::init(&settings, &database.admin_url());
+        // The witness is a second slot, from which the test reads the end LSN of each commit.
         database.create_witness().await;
         Self { relay: Relay::streaming(&settings).await, topics, database }
     }
 
+    /// Inserts the events, and asserts that the relay reports the outage and neither delivers, parks nor confirms any.
     async fn refused(&mut self) {
         let Self { relay, topics, database } = self;
         for n in 0..ROWS {
             database.insert("order", "a", n).await;
         }
-        let end = database.commit_ends().await[0];
+        let first_commit_end = database.commit_ends().await[0];
+
         let topic = topics.name("order");
         relay.wait_for_log(&[&topic, "in-sync replicas"]).await;
         relay.wait_state("blocked").await;
-        let (ready, reason) = relay.get("/readyz").await.unwrap();
-        assert_eq!(ready, 503);
+        let (http_status, reason) = relay.get("/readyz").await.unwrap();
+        assert_eq!(http_status, 503);
         assert!(reason.contains(&topic), "{reason}");
+
         database
             .over_replies(3, async |_| {
                 let confirmed = database.confirmed().await.unwrap();
                 assert!(
-                    confirmed < end,
-                    "{confirmed} was confirmed, the first event ends at {end}"
+                    confirmed < first_commit_end,
+                    "{confirmed} was confirmed, the first event ends at {first_commit_end}"
                 );
             })
             .await;
@@ -84,6 +94,7 @@ impl Story {
         assert!(database.parked("parked").await.is_empty());
     }
 
+    /// Waits until all events are delivered in order and confirmed, and the relay is healthy again.
     async fn flows(&mut self) {
         let Self { relay, topics, database } = self;
         let mut reader = Reader::new(topics);

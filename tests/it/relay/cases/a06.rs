@@ -1,4 +1,5 @@
-//! A06, the slot is active: a relay that cannot be reached still holds it.
+//! Tests that a relay whose slot is in use waits for it, and takes over once the *holder*, the client that is streaming from
+//! the slot, is gone. The relay must neither terminate the holder nor create another slot.
 
 use std::process::Stdio;
 
@@ -14,101 +15,108 @@ on_postgres!(
     a06_slot_active_held_by_somebody_else,
 );
 
+/// The SQLSTATE with which PostgreSQL refuses a slot that is already active.
+const OBJECT_IN_USE: &str = "55006";
+
 /// How long the server keeps the connection of a silent holder. The second relay must start and stand by before that, and
 /// the holder may already have been silent for a quarter of this time when it is stopped.
 const TIMEOUT: &str = "20s";
 
-/// The second relay stands by, ready, and takes over once the server gives the first one up.
+/// The second instance stands by and reports ready. It takes over once the server times out the first one's connection.
 async fn a06_slot_active_held_by_a_stopped_relay(server: Server) {
-    let scene = Scene::new(server, "a06a").await;
-    let first = Relay::streaming(&scene.settings).await;
-    scene.write(1).await;
-    let holder = scene.database.walsender().await.unwrap().pid;
+    let fixture = Scene::new(server, "a06a").await;
+    let first = Relay::streaming(&fixture.settings).await;
+    fixture.write(1).await;
+    let holder_pid = fixture.database.walsender().await.unwrap().pid;
 
     first.signal("STOP");
-    let mut second = Relay::start(&scene.second());
-    scene.stands_by(&mut second, holder).await;
-    scene.write(2).await;
+    let mut second = Relay::start(&fixture.second());
+    fixture.stands_by(&mut second, holder_pid).await;
+    fixture.write(2).await;
     second.wait_state("streaming").await;
-    scene.nothing_is_missing(2);
+    fixture.nothing_is_missing(2);
 
-    // The first one finds its connection gone, and stands by in its turn.
-    let holder = scene.database.walsender().await.unwrap().pid;
+    // When the first instance resumes, it finds its connection closed and becomes the standby.
+    let holder_pid = fixture.database.walsender().await.unwrap().pid;
     let mut first = first;
     first.signal("CONT");
-    scene.stands_by(&mut first, holder).await;
+    fixture.stands_by(&mut first, holder_pid).await;
     assert_eq!(second.state().await.as_deref(), Some("streaming"));
-    assert_eq!(scene.slots().await, 1);
+    assert_eq!(fixture.slots().await, 1);
 }
 
 /// The first relay is dead, but no packet tells the server so.
 async fn a06_slot_active_held_by_a_dead_relay_behind_a_dropped_network(server: Server) {
-    let scene = Scene::new(server, "a06b").await;
-    let proxy = Proxy::start(scene.database.cluster().port()).await;
-    let url = scene.database.relay_url_at(proxy.port());
+    let fixture = Scene::new(server, "a06b").await;
+    let proxy = Proxy::start(fixture.database.cluster().port()).await;
+    let url = fixture.database.relay_url_at(proxy.port());
     let mut first =
-        Relay::streaming(&scene.settings.clone().with("source.postgres.url", url)).await;
-    scene.write(1).await;
-    let holder = scene.database.walsender().await.unwrap().pid;
+        Relay::streaming(&fixture.settings.clone().with("source.postgres.url", url)).await;
+    fixture.write(1).await;
+    let holder_pid = fixture.database.walsender().await.unwrap().pid;
 
     proxy.freeze();
     first.kill();
-    let mut second = Relay::start(&scene.second());
-    scene.stands_by(&mut second, holder).await;
-    scene.write(2).await;
+    let mut second = Relay::start(&fixture.second());
+    fixture.stands_by(&mut second, holder_pid).await;
+    fixture.write(2).await;
     second.wait_state("streaming").await;
-    scene.nothing_is_missing(2);
-    assert_eq!(scene.slots().await, 1);
+    fixture.nothing_is_missing(2);
+    assert_eq!(fixture.slots().await, 1);
 }
 
-/// Until the server ends the dead one's connection nothing flows, so the second is not ready, and says what it
-/// waits for.
+/// Nothing is delivered until the server disconnects the silent holder. The second instance must therefore stop
+/// reporting ready, and explain how to end the wait.
 async fn a06_slot_active_held_by_a_relay_that_says_nothing_is_no_standby(server: Server) {
-    let mut scene = Scene::new(server, "a06d").await;
-    scene.settings = scene.settings.with("source.postgres.wal_sender_timeout", "10m");
-    let grant = format!("GRANT pg_monitor TO {}", scene.database.name());
-    scene.database.sql().run(&grant).await;
-    let first = Relay::streaming(&scene.settings).await;
-    let holder = scene.database.walsender().await.unwrap().pid;
-    wait_until("a status update", async || scene.database.walsender().await?.reply_time).await;
+    let mut fixture = Scene::new(server, "a06d").await;
+    fixture.settings = fixture.settings.with("source.postgres.wal_sender_timeout", "10m");
+    // The relay needs this role to see when the holder last sent a status update.
+    let grant = format!("GRANT pg_monitor TO {}", fixture.database.name());
+    fixture.database.sql().run(&grant).await;
+    let first = Relay::streaming(&fixture.settings).await;
+    let holder_pid = fixture.database.walsender().await.unwrap().pid;
+    wait_until("a status update", async || fixture.database.walsender().await?.reply_time).await;
+
     first.signal("STOP");
-    let mut second = Relay::start(&scene.second());
-    scene.stands_by(&mut second, holder).await;
+    let mut second = Relay::start(&fixture.second());
+    fixture.stands_by(&mut second, holder_pid).await;
     second.wait_state("blocked").await;
-    let (ready, reason) = second.get("/readyz").await.unwrap();
-    assert_eq!(ready, 503);
+    let (http_status, reason) = second.get("/readyz").await.unwrap();
+    assert_eq!(http_status, 503);
     assert!(reason.contains("has sent no status update since"), "{reason}");
     assert!(reason.contains("the server will disconnect it after 10m of silence"), "{reason}");
-    let end = format!("SELECT pg_terminate_backend({holder})");
-    assert!(reason.contains(&end), "{reason}");
-    scene.database.sql().run(&end).await;
+
+    let terminate_holder = format!("SELECT pg_terminate_backend({holder_pid})");
+    assert!(reason.contains(&terminate_holder), "{reason}");
+    fixture.database.sql().run(&terminate_holder).await;
     second.wait_state("streaming").await;
 }
 
-/// A holder that is no relay of the same name: not ready, and the holder is named and left alone.
+/// The holder is not an instance of this relay. The relay must report that it is not ready, and name the holder's PID.
 async fn a06_slot_active_held_by_somebody_else(server: Server) {
-    let scene = Scene::new(server, "a06c").await;
-    let database = &scene.database;
+    let fixture = Scene::new(server, "a06c").await;
+    let database = &fixture.database;
     let mut receiver = postgres_client("pg_recvlogical");
     receiver
         .args(["-d", &database.admin_url(), "-S", database.name(), "--start", "-f", "-"])
         .args(["-o", "proto_version=1", "-o", &format!("publication_names={}", database.name())])
         .stdout(Stdio::null());
     let mut receiver = Process::new(receiver.spawn().unwrap());
-    let holder = wait_until("pg_recvlogical", async || Some(database.walsender().await?.pid)).await;
+    let holder_pid =
+        wait_until("pg_recvlogical", async || Some(database.walsender().await?.pid)).await;
 
-    let mut relay = Relay::start(&scene.settings);
-    relay.wait_for_log(&["55006", &holder.to_string()]).await;
+    let mut relay = Relay::start(&fixture.settings);
+    relay.wait_for_log(&[OBJECT_IN_USE, &holder_pid.to_string()]).await;
     relay.wait_state("blocked").await;
-    let (ready, reason) = relay.get("/readyz").await.unwrap();
-    assert_eq!(ready, 503);
-    assert!(reason.contains(&holder.to_string()), "{reason}");
+    let (http_status, reason) = relay.get("/readyz").await.unwrap();
+    assert_eq!(http_status, 503);
+    assert!(reason.contains(&holder_pid.to_string()), "{reason}");
     assert_eq!(receiver.ended(), None, "the holder was ended");
 
     receiver.kill();
     relay.wait_state("streaming").await;
-    scene.write(1).await;
-    scene.nothing_is_missing(1);
+    fixture.write(1).await;
+    fixture.nothing_is_missing(1);
 }
 
 struct Scene {
@@ -118,10 +126,11 @@ struct Scene {
 }
 
 impl Scene {
-    async fn new(server: Server, hint: &str) -> Self {
-        let database = Database::create(server, hint).await;
+    async fn new(server: Server, name_hint: &str) -> Self {
+        let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
-        let topics = Topics::new(&kafka_brokers(), hint);
+        let topics = Topics::new(&kafka_brokers(), name_hint);
+        // The topic has one partition and one replica.
         topics.create("order", 1, 1, &[]).await;
         let settings =
             Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", TIMEOUT);
@@ -129,7 +138,7 @@ impl Scene {
         Self { settings, topics, database }
     }
 
-    /// The same relay once more, on another port.
+    /// Returns the settings of another instance of the same relay, with its own HTTP port.
     fn second(&self) -> Settings {
         self.settings.clone().with_free_http_port()
     }
@@ -138,15 +147,21 @@ impl Scene {
         self.database.insert("order", "a", n).await;
     }
 
-    async fn stands_by(&self, relay: &mut Relay, holder: u32) {
-        relay.wait_for_log(&["55006", &holder.to_string()]).await;
+    /// Waits until `relay` is a ready standby, and asserts that the walsender `holder_pid` still holds the only slot.
+    async fn stands_by(&self, relay: &mut Relay, holder_pid: u32) {
+        relay.wait_for_log(&[OBJECT_IN_USE, &holder_pid.to_string()]).await;
         relay.wait_state("standby").await;
-        assert_eq!(relay.get("/readyz").await.unwrap().0, 200);
-        assert_eq!(self.database.walsender().await.unwrap().pid, holder, "the holder was ended");
+        let (http_status, _) = relay.get("/readyz").await.unwrap();
+        assert_eq!(http_status, 200);
+        assert_eq!(
+            self.database.walsender().await.unwrap().pid,
+            holder_pid,
+            "the holder was ended"
+        );
         assert_eq!(self.slots().await, 1);
     }
 
-    /// Number of slots of the database.
+    /// Counts the slots of the test's database.
     async fn slots(&self) -> usize {
         let query = format!(
             "SELECT slot_name FROM pg_replication_slots WHERE database = '{}'",
@@ -155,7 +170,7 @@ impl Scene {
         self.database.sql().rows(&query).await.len()
     }
 
-    /// Every event from 1 to `last` is in the log, in order of first occurrences.
+    /// Waits for the events 1 to `last` in the topic, and asserts that they are in order, ignoring duplicates.
     fn nothing_is_missing(&self, last: u32) {
         let expected: Vec<String> = (1..=last).map(|n| format!("{{\"n\": {n}}}")).collect();
         let mut reader = Reader::new(&self.topics);

@@ -1,4 +1,4 @@
-//! A08, failover to a standby that has no slot: a halt, not a new beginning.
+//! Tests a failover to a standby that lacks the slot. The relay must refuse to start, because a new slot would skip events.
 
 use std::collections::HashSet;
 
@@ -9,19 +9,21 @@ use crate::support::{
 
 on_postgres!(a08_failover_without_the_slot_halts_until_it_is_recovered);
 
-/// Ten rows delivered, five committed while the relay is away, five after the promotion: the relay does
-/// not begin anew among them, and the one command that it names brings all twenty.
+/// Ten events are delivered, five are committed while the relay is stopped, and five more after the promotion.
+/// After the one command in the relay's fix, all twenty must be in the topic.
 async fn a08_failover_without_the_slot_halts_until_it_is_recovered(server: Server) {
     let mut primary = PrivatePostgres::start(server, &[]).await;
     let standby = primary.start_standby(&[]).await;
     let database = Database::create_on(&primary.cluster(), "a08").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a08");
+    // The topic has one partition and one replica.
     topics.create("order", 1, 1, &[]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
-    let old = database.sql().value("SELECT system_identifier FROM pg_control_system()").await;
-    let marked = database
+    let system_identifier =
+        database.sql().value("SELECT system_identifier FROM pg_control_system()").await;
+    let slot_created_lsn = database
         .sql()
         .lsn("SELECT created_lsn FROM pgoutbox.relay WHERE slot = current_database()")
         .await
@@ -32,6 +34,7 @@ async fn a08_failover_without_the_slot_halts_until_it_is_recovered(server: Serve
     let mut reader = Reader::new(&topics);
     reader.read_count(10);
     assert!(relay.terminate().await.success());
+
     insert(database.sql(), 11..=15).await;
     let end = database.wal_end().await;
     let on_standby = standby.cluster().connect("postgres").await;
@@ -39,41 +42,43 @@ async fn a08_failover_without_the_slot_halts_until_it_is_recovered(server: Serve
         (on_standby.lsn("SELECT pg_last_wal_replay_lsn()").await >= end).then_some(())
     })
     .await;
-    let replayed = standby.cluster().connect(database.name()).await;
+    let promoted = standby.cluster().connect(database.name()).await;
     primary.kill();
     standby.promote().await;
-    insert(&replayed, 16..=20).await;
+    insert(&promoted, 16..=20).await;
 
+    // The error says on which server and timeline, and at which position, the lost slot was created.
     let url = database.relay_url_at(standby.cluster().port());
     let settings = settings.with("source.postgres.url", url);
-    let old = old.unwrap();
+    let system_identifier = system_identifier.unwrap();
     let words = [
         database.name(),
         "no longer exists",
-        &old,
+        &system_identifier,
         "timeline 1 of",
         "current timeline is 2",
-        &marked,
+        &slot_created_lsn,
     ];
     let refusal = Refusal::of(&settings, &[]).await.says(1, &words);
-    // Not even `--init` begins anew.
+    // Not even `--init` creates a new slot.
     Refusal::of(&settings, &["--init"]).await.says(1, &["no longer exists"]);
     let slots = "SELECT count(*) FROM pg_replication_slots";
-    assert_eq!(replayed.value(slots).await.as_deref(), Some("0"));
+    assert_eq!(promoted.value(slots).await.as_deref(), Some("0"));
 
     let [recover] = &typed(&refusal.fix)[..] else { panic!("{refusal:?}") };
     let answer = Relay::follow(&settings, recover);
     assert!(answer.contains("rows are not known to be published"), "{answer}");
     let _relay = Relay::streaming(&settings).await;
-    let everything: Vec<String> = (1..=20).map(|n| format!("{{\"n\": {n}}}")).collect();
+    let expected_payloads: Vec<String> = (1..=20).map(|n| format!("{{\"n\": {n}}}")).collect();
     let all = reader.read_until("all twenty", |all| first_texts(all).len() >= 20);
     let texts: HashSet<&str> = first_texts(all).into_iter().collect();
-    assert_eq!(texts, everything.iter().map(String::as_str).collect());
-    // The ten that came twice are copies that readers can tell.
-    for copy in &all[10..] {
-        let first = all.iter().find(|it| it.header("id") == copy.header("id")).unwrap();
-        assert_eq!((&first.key, &first.value), (&copy.key, &copy.value));
-        assert_eq!(first.headers, copy.headers);
+    assert_eq!(texts, expected_payloads.iter().map(String::as_str).collect());
+
+    // The recovery may redeliver the first ten events. Each duplicate must equal its original, so consumers can detect it.
+    for record in &all[10..] {
+        let original = all.iter().find(|it| it.header("id") == record.header("id")).unwrap();
+        assert_eq!((&original.key, &original.value), (&record.key, &record.value));
+        assert_eq!(original.headers, record.headers);
     }
 }
 

@@ -1,5 +1,7 @@
-//! A10, too large: an event that its topic refuses, or that the relay itself will not hold, halts
-//! what follows it under its key and nothing else, until somebody acts.
+//! Tests events that exceed their topic's `max.message.bytes` or the relay's `max_event_size`.
+//!
+//! The relay is configured to halt instead of parking. An oversized event must hold back the later events of its key, and
+//! no others, until an operator skips it or raises the limit. The tests write each event as `(number, key, size)`.
 
 use serde_json::Value;
 
@@ -15,112 +17,113 @@ on_postgres!(
     a10_too_large_for_memory
 );
 
-/// Two keys of different partitions of four (A18's table).
+/// `KEY` and `OTHER_KEY` hash to different partitions of a topic with four partitions.
 const KEY: &str = "ord-1001";
 const OTHER: &str = "ord-1002";
 
-/// A limit that an event of [`BIG`] exceeds.
+/// A topic configuration that accepts a payload of `SMALL_BYTES`, and rejects one of `BIG_BYTES`.
 const LIMIT: [(&str, &str); 1] = [("max.message.bytes", "2000")];
 const SMALL: usize = 50;
 const BIG: usize = 3000;
 
-/// Of the relay's session: status updates, which say how long "stays" is, come several times in one.
+/// A short timeout makes status updates frequent. The tests observe several, to show that the slot does not advance.
 const TIMEOUT: &str = "4s";
 
-/// What a relay with default settings may use.
+/// The peak memory that a relay with default settings may use.
 const MEMORY: u64 = 64 * 1024 * 1024;
 
-/// The third event of a key is not in the log before the second, too large for the topic, is
-/// settled; the other key goes on.
+/// Event 3 must not reach the topic before the oversized event 2 is settled. The other key continues meanwhile.
 async fn a10_too_large_holds_its_key_until_it_is_skipped(server: Server) {
-    let mut scene = Scene::start(server, "a10a", &LIMIT).await;
-    scene.commit(&[(1, KEY, SMALL), (2, KEY, BIG), (3, KEY, SMALL), (4, OTHER, SMALL)]).await;
-    scene.halted_by(2, &["MSG_SIZE_TOO_LARGE", "limit of 2000 bytes"]).await;
-    scene.commit(&[(5, OTHER, SMALL), (6, KEY, SMALL)]).await;
-    scene.read(OTHER, &[4, 5]);
-    scene.nothing_is_confirmed_past_the_first_commit().await;
-    assert_eq!(scene.in_the_log(KEY), [1]);
+    let mut fixture = Scene::start(server, "a10a", &LIMIT).await;
+    fixture.commit(&[(1, KEY, SMALL), (2, KEY, BIG), (3, KEY, SMALL), (4, OTHER, SMALL)]).await;
+    fixture.halted_by(2, &["MSG_SIZE_TOO_LARGE", "limit of 2000 bytes"]).await;
+    fixture.commit(&[(5, OTHER, SMALL), (6, KEY, SMALL)]).await;
+    fixture.read(OTHER, &[4, 5]);
+    fixture.nothing_is_confirmed_past_the_first_commit().await;
+    assert_eq!(fixture.in_the_log(KEY), [1]);
 
-    scene.skip(2).await;
-    scene.read(KEY, &[1, 3, 6]);
-    scene.read(OTHER, &[4, 5]);
-    scene.everything_is_confirmed().await;
-    assert_eq!(scene.relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(1.0));
+    fixture.skip(2).await;
+    fixture.read(KEY, &[1, 3, 6]);
+    fixture.read(OTHER, &[4, 5]);
+    fixture.everything_is_confirmed().await;
+    assert_eq!(fixture.relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(1.0));
 }
 
-/// The same where no acknowledgement has told yet what the topic takes.
+/// The key is also held if the producer has had no acknowledgement yet, and so knows nothing about what the topic accepts.
 async fn a10_too_large_as_a_producers_very_first(server: Server) {
-    let mut scene = Scene::start(server, "a10b", &LIMIT).await;
-    scene.commit(&[(1, KEY, BIG)]).await;
-    scene.commit(&[(2, KEY, SMALL)]).await;
-    scene.halted_by(1, &["MSG_SIZE_TOO_LARGE"]).await;
-    scene.nothing_is_confirmed_past_the_first_commit().await;
-    assert!(scene.in_the_log(KEY).is_empty());
+    let mut fixture = Scene::start(server, "a10b", &LIMIT).await;
+    fixture.commit(&[(1, KEY, BIG)]).await;
+    fixture.commit(&[(2, KEY, SMALL)]).await;
+    fixture.halted_by(1, &["MSG_SIZE_TOO_LARGE"]).await;
+    fixture.nothing_is_confirmed_past_the_first_commit().await;
+    assert!(fixture.in_the_log(KEY).is_empty());
 
-    scene.skip(1).await;
-    scene.read(KEY, &[2]);
-    scene.everything_is_confirmed().await;
+    fixture.skip(1).await;
+    fixture.read(KEY, &[2]);
+    fixture.everything_is_confirmed().await;
 }
 
-/// A broker judges a batch as a whole: only the large ones are named, each in its turn, and none of
-/// their neighbours is lost or reordered.
+/// A broker rejects a batch as a whole. The relay must report only the oversized events 50 and 70, one after the other,
+/// and must not lose or reorder their neighbors. The other key's events are numbered from 1001.
 async fn a10_too_large_among_small_ones_is_found_alone(server: Server) {
-    let mut scene = Scene::start(server, "a10c", &LIMIT).await;
-    // A key whose partition has acknowledged something is sent without waiting.
-    scene.commit(&[(1, KEY, SMALL), (1001, OTHER, SMALL)]).await;
-    scene.read(KEY, &[1]);
+    let mut fixture = Scene::start(server, "a10c", &LIMIT).await;
+    // Once a partition has acknowledged an event, the relay sends its later events without waiting for each one.
+    fixture.commit(&[(1, KEY, SMALL), (1001, OTHER, SMALL)]).await;
+    fixture.read(KEY, &[1]);
     let size = |n| if n == 50 || n == 70 { BIG } else { SMALL };
     let rows: Vec<Row<'_>> =
         (2..102).flat_map(|n| [(n, KEY, size(n)), (n + 1000, OTHER, SMALL)]).collect();
-    scene.commit(&rows).await;
-    scene.halted_by(50, &["MSG_SIZE_TOO_LARGE"]).await;
+    fixture.commit(&rows).await;
+    fixture.halted_by(50, &["MSG_SIZE_TOO_LARGE"]).await;
     let others: Vec<u32> = (1001..1102).collect();
-    scene.read(OTHER, &others);
-    assert_eq!(scene.in_the_log(KEY), (1..50).collect::<Vec<_>>());
+    fixture.read(OTHER, &others);
+    assert_eq!(fixture.in_the_log(KEY), (1..50).collect::<Vec<_>>());
 
-    scene.skip(50).await;
-    scene.halted_by(70, &["MSG_SIZE_TOO_LARGE"]).await;
-    scene.skip(70).await;
-    scene.read(KEY, &(1..102).filter(|n| ![50, 70].contains(n)).collect::<Vec<_>>());
-    scene.read(OTHER, &others);
-    scene.everything_is_confirmed().await;
+    fixture.skip(50).await;
+    fixture.halted_by(70, &["MSG_SIZE_TOO_LARGE"]).await;
+    fixture.skip(70).await;
+    fixture.read(KEY, &(1..102).filter(|n| ![50, 70].contains(n)).collect::<Vec<_>>());
+    fixture.read(OTHER, &others);
+    fixture.everything_is_confirmed().await;
 }
 
-/// 1.2 MB against the default limit; raised as the fix says, the event arrives byte by byte.
+/// An event of 1.2 MB exceeds Kafka's default limit of 1,048,588 bytes. It arrives unchanged once the limit is raised.
 async fn a10_too_large_flows_once_the_limit_is_raised(server: Server) {
-    let mut scene = Scene::start(server, "a10d", &[]).await;
-    scene.commit(&[(1, KEY, SMALL), (2, KEY, 1_200_000), (3, OTHER, SMALL)]).await;
-    scene.halted_by(2, &["MSG_SIZE_TOO_LARGE", "1048588", "kafka-configs.sh"]).await;
-    scene.read(OTHER, &[3]);
+    let mut fixture = Scene::start(server, "a10d", &[]).await;
+    fixture.commit(&[(1, KEY, SMALL), (2, KEY, 1_200_000), (3, OTHER, SMALL)]).await;
+    fixture.halted_by(2, &["MSG_SIZE_TOO_LARGE", "1048588", "kafka-configs.sh"]).await;
+    fixture.read(OTHER, &[3]);
 
-    scene.topics.configure("order", &[("max.message.bytes", "5000000")]).await;
-    scene.read(KEY, &[1, 2]);
-    scene.everything_is_confirmed().await;
-    let sent = scene.database.sql().value("SELECT payload FROM outbox WHERE payload->>'n' = '2'");
-    let sent = sent.await.unwrap();
-    assert!(scene.reader.records().iter().any(|record| record.text() == sent));
+    fixture.topics.configure("order", &[("max.message.bytes", "5000000")]).await;
+    fixture.read(KEY, &[1, 2]);
+    fixture.everything_is_confirmed().await;
+    let stored_payload =
+        fixture.database.sql().value("SELECT payload FROM outbox WHERE payload->>'n' = '2'");
+    let stored_payload = stored_payload.await.unwrap();
+    assert!(fixture.reader.records().iter().any(|record| record.text() == stored_payload));
 }
 
-/// 100 MB are read and dropped in pieces: never held, never sent, and the connection outlives them.
+/// The relay reads and discards a payload of 100 MB in pieces. It never sends it, and keeps its replication connection.
 async fn a10_too_large_for_memory(server: Server) {
-    let mut scene = Scene::start(server, "a10e", &[]).await;
-    let before = scene.database.walsender().await.unwrap().pid;
+    let mut fixture = Scene::start(server, "a10e", &[]).await;
+    let original_pid = fixture.database.walsender().await.unwrap().pid;
     let size = 100_000_000;
-    scene.commit(&[(1, KEY, SMALL), (2, KEY, size), (3, KEY, SMALL), (4, OTHER, SMALL)]).await;
-    scene.halted_by(2, &["`payload`", "100000017 bytes", "max_event_size"]).await;
-    scene.read(OTHER, &[4]);
-    scene.nothing_is_confirmed_past_the_first_commit().await;
-    assert_eq!(scene.in_the_log(KEY), [1]);
-    assert_eq!(scene.database.walsender().await.unwrap().pid, before);
-    scene.memory_is_bounded();
+    fixture.commit(&[(1, KEY, SMALL), (2, KEY, size), (3, KEY, SMALL), (4, OTHER, SMALL)]).await;
+    // The JSON around the padding adds 17 bytes.
+    fixture.halted_by(2, &["`payload`", "100000017 bytes", "max_event_size"]).await;
+    fixture.read(OTHER, &[4]);
+    fixture.nothing_is_confirmed_past_the_first_commit().await;
+    assert_eq!(fixture.in_the_log(KEY), [1]);
+    assert_eq!(fixture.database.walsender().await.unwrap().pid, original_pid);
+    fixture.memory_is_bounded();
 
-    scene.skip(2).await;
-    scene.read(KEY, &[1, 3]);
-    scene.everything_is_confirmed().await;
-    scene.memory_is_bounded();
+    fixture.skip(2).await;
+    fixture.read(KEY, &[1, 3]);
+    fixture.everything_is_confirmed().await;
+    fixture.memory_is_bounded();
 }
 
-/// The event's number, its key, and the size of its payload.
+/// An event's number, its key, and the bytes of padding in its payload.
 type Row<'a> = (u32, &'a str, usize);
 
 struct Scene {
@@ -132,17 +135,19 @@ struct Scene {
 }
 
 impl Scene {
-    /// A relay to a topic of four partitions with these settings.
-    async fn start(server: Server, hint: &str, config: &[(&str, &str)]) -> Self {
-        let database = Database::create(server, hint).await;
+    /// Creates a topic with `topic_config`, and starts a relay that halts at a rejected event.
+    async fn start(server: Server, name_hint: &str, topic_config: &[(&str, &str)]) -> Self {
+        let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
-        let topics = Topics::new(&kafka_brokers(), hint);
-        topics.create("order", 4, 1, config).await;
+        let topics = Topics::new(&kafka_brokers(), name_hint);
+        // The topic has four partitions and one replica.
+        topics.create("order", 4, 1, topic_config).await;
         let settings = Settings::new(&database, &topics)
             .halting()
             .with_short_waits()
             .with("source.postgres.wal_sender_timeout", TIMEOUT);
         Relay::init(&settings, &database.admin_url());
+        // The witness is a second slot, from which the test reads the end LSN of each commit.
         database.create_witness().await;
         let relay = Relay::streaming(&settings).await;
         let reader = Reader::new(&topics);
@@ -162,27 +167,31 @@ impl Scene {
         self.database.sql().run(&insert).await;
     }
 
-    /// The relay halts at the event with this number alone, and one line says why.
+    /// Waits until event `n` halts the relay, and asserts that the status lists no other event as an obstacle to delivery.
+    /// One error line in the log must name the event and its topic, and contain all of `words`.
     async fn halted_by(&mut self, n: u32, words: &[&str]) {
         let id = self.id(n).await;
-        // Another one may have halted it before.
-        let is_it = |status: &Value| {
+        // The state alone is not enough, because the relay may still be halted by an earlier event.
+        let is_halted_by_event = |status: &Value| {
             status["state"] == "halted" && status["parked"]["obstacles"][0]["event"] == *id
         };
-        self.relay.wait_status(&format!("a halt by {id}"), is_it).await;
+        self.relay.wait_status(&format!("a halt by {id}"), is_halted_by_event).await;
         let topic = self.topics.name("order");
         let line = [&["\"level\":\"ERROR\"", &id, &topic][..], words].concat();
         self.relay.wait_for_log(&line).await;
-        let (ready, reason) = self.relay.get("/readyz").await.unwrap();
-        assert_eq!(ready, 503);
+
+        let (readiness_code, reason) = self.relay.get("/readyz").await.unwrap();
+        assert_eq!(readiness_code, 503);
         assert!(reason.contains(&id) && reason.contains(&topic), "{reason}");
-        assert_eq!(self.relay.get("/livez").await.unwrap().0, 200);
+        let (liveness_code, _) = self.relay.get("/livez").await.unwrap();
+        assert_eq!(liveness_code, 200);
+
         let status = self.relay.status().await.unwrap();
         let obstacles = status["parked"]["obstacles"].as_array().unwrap();
         let ids: Vec<&Value> = obstacles.iter().map(|obstacle| &obstacle["event"]).collect();
         assert_eq!(ids, [id.as_str()]);
-        let reasons = self.relay.metric("pgoutbox_events_failed_total", &[]).await;
-        assert!(reasons.is_some_and(|count| count >= 1.0), "{reasons:?}");
+        let failure_count = self.relay.metric("pgoutbox_events_failed_total", &[]).await;
+        assert!(failure_count.is_some_and(|count| count >= 1.0), "{failure_count:?}");
     }
 
     async fn nothing_is_confirmed_past_the_first_commit(&self) {
@@ -201,12 +210,12 @@ impl Scene {
         self.relay.wait_state("streaming").await;
     }
 
-    /// Gives an event up, while the relay runs.
+    /// Skips event `n` with `pgoutbox parked skip`, while the relay runs.
     async fn skip(&self, n: u32) {
         skip(&self.settings, &[&self.id(n).await]);
     }
 
-    /// Waits until the events of a key are these, each once, in this order.
+    /// Waits for the `expected` events of `key`, and asserts that exactly these arrived, in order and ignoring duplicates.
     fn read(&mut self, key: &str, expected: &[u32]) {
         let what = format!("{} events of {key}", expected.len());
         let records =
@@ -214,7 +223,7 @@ impl Scene {
         assert_eq!(numbers(records, key), expected);
     }
 
-    /// The events of a key that are in the log now.
+    /// Returns the numbers of the events of `key` that are in the topic now.
     fn in_the_log(&mut self, key: &str) -> Vec<u32> {
         numbers(self.reader.read_to_end(), key)
     }
@@ -230,7 +239,7 @@ impl Scene {
     }
 }
 
-/// Numbers of a key's events in the order of the log, each once.
+/// Returns the numbers of the events of `key` in the order of `records`, without duplicates.
 fn numbers(records: &[Record], key: &str) -> Vec<u32> {
     let of_key = |record: &&Record| record.key.as_deref() == Some(key.as_bytes());
     let records: Vec<Record> = records.iter().filter(of_key).cloned().collect();

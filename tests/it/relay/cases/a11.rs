@@ -1,4 +1,6 @@
-//! A11, replica identity: a publication must not break the application that owns the table.
+//! Tests that the application can still update and delete the rows of an outbox that has no primary key.
+//!
+//! PostgreSQL refuses those statements if a publication includes them and the table has no replica identity.
 
 use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, typed,
@@ -19,12 +21,12 @@ const CLEAN_UP: &str = "
     UPDATE outbox SET created_at = now() - interval '8 days';
     DELETE FROM outbox WHERE created_at < now() - interval '7 days'";
 
-/// With `init`'s publication the application updates and deletes as before, whatever the table's
-/// identity is.
+/// The publication that `init` creates has only inserts, so updates and deletes work with any replica identity.
 async fn a11_replica_identity_is_not_needed_while_the_relay_runs(server: Server) {
     let database = Database::create(server, "a11").await;
     database.sql().run(KEYLESS).await;
     let topics = Topics::new(&kafka_brokers(), "a11");
+    // The topic has one partition and one replica.
     topics.create("order", 1, 1, &[]).await;
     let settings =
         Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
@@ -42,8 +44,8 @@ async fn a11_replica_identity_is_not_needed_while_the_relay_runs(server: Server)
     assert_eq!(first_texts(reader.read_to_end()), ["{\"n\": 1}", "{\"n\": 2}"]);
 }
 
-/// A publication with PostgreSQL's defaults is not the relay's to change: it says what it does to the
-/// application, and what to type.
+/// A publication with PostgreSQL's defaults includes updates and deletes. The relay must not change a publication like
+/// that, but warns about its effect on the application and gives a fix.
 async fn a11_replica_identity_that_a_foreign_publication_demands_is_warned_of(server: Server) {
     let database = Database::create(server, "a11").await;
     database.sql().run(KEYLESS).await;
@@ -53,6 +55,7 @@ async fn a11_replica_identity_that_a_foreign_publication_demands_is_warned_of(se
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "a", 1).await;
     let refused = database.sql().try_run(CLEAN_UP).await.unwrap_err();
+    // The SQLSTATE is object_not_in_prerequisite_state.
     assert_eq!(refused.code().unwrap().code(), "55000");
 
     let words = ["WARN", "outbox", "no primary key or replica identity"];

@@ -1,4 +1,7 @@
-//! A12, the publication was made after the slot: events that no server will decode.
+//! Tests a publication that is newer than the slot's position.
+//!
+//! PostgreSQL cannot decode the events that were written while the publication did not exist. The relay must halt without
+//! confirming them, until an operator chooses to backfill or to skip them.
 
 use serde_json::Value;
 
@@ -17,108 +20,113 @@ on_each_postgres!(
     a12_publication_dropped_while_the_relay_runs_halts_until_it_is_recovered
 );
 
-/// PostgreSQL up to 17 breaks the stream, 18 warns and skips; the relay does the same on both.
+/// Up to version 17, PostgreSQL ends the stream with an error, whereas 18 warns and skips the rows. The relay halts on both.
 async fn a12_publication_after_slot_halts_and_confirms_nothing(server: Server) {
-    let scene = Scene::handed_over(server).await;
-    let before = scene.database.confirmed().await;
-    let mut relay = Relay::start(&scene.settings);
+    let fixture = Scene::handed_over(server).await;
+    let confirmed_before = fixture.database.confirmed().await;
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
 
     let status = relay.status().await.unwrap();
     let reason = status["reason"].as_str().unwrap();
-    let position = before.unwrap().to_string();
-    for part in [scene.database.name(), "was created after the position of slot", &position] {
+    let position = confirmed_before.unwrap().to_string();
+    for part in [fixture.database.name(), "was created after the position of slot", &position] {
         assert!(reason.contains(part), "{part} in {reason}");
     }
-    // It tries again, not hotly, and does not look well while it does.
+
+    // The relay retries at least a second apart, and never reports itself as ready in between.
     wait_until("three tries", async || {
-        assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
+        let (http_status, _) = relay.get("/readyz").await.unwrap();
+        assert_eq!(http_status, 503);
         assert_eq!(relay.state().await.as_deref(), Some("halted"));
         (halts(&relay).len() >= 3).then_some(())
     })
     .await;
     for pair in halts(&relay).windows(2) {
-        // A night between two tries is not hot either.
+        // The difference is negative if midnight falls between two attempts.
         assert!((pair[1] - pair[0]).abs() >= 1.0, "{}", relay.log());
     }
-    assert_eq!(scene.database.confirmed().await, before);
-    assert!(Reader::new(&scene.topics).read_to_end().is_empty());
+    assert_eq!(fixture.database.confirmed().await, confirmed_before);
+    assert!(Reader::new(&fixture.topics).read_to_end().is_empty());
 }
 
-/// The first choice: the rows are read from the table, up to a new slot. The relay need not be restarted.
+/// The fix's first command replaces the slot, and backfills the rows before the new one. The relay needs no restart.
 async fn a12_publication_after_slot_begins_with_a_new_slot(server: Server) {
-    let scene = Scene::handed_over(server).await;
-    let mut relay = Relay::start(&scene.settings);
+    let fixture = Scene::handed_over(server).await;
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
-    Relay::follow(&scene.settings, &scene.choices(&relay).await[0]);
+    Relay::follow(&fixture.settings, &fixture.choices(&relay).await[0]);
     relay.wait_state("streaming").await;
-    scene.database.insert("order", "a", 2).await;
-    scene.reads(&[1, 2]);
-    let ids = "SELECT id FROM outbox WHERE payload = '{\"n\": 1}'";
-    let id = scene.database.sql().value(ids).await;
-    let mut reader = Reader::new(&scene.topics);
+    fixture.database.insert("order", "a", 2).await;
+    fixture.reads(&[1, 2]);
+
+    let id_query = "SELECT id FROM outbox WHERE payload = '{\"n\": 1}'";
+    let id = fixture.database.sql().value(id_query).await;
+    let mut reader = Reader::new(&fixture.topics);
     assert_eq!(reader.read_count(2)[0].header("id"), id.as_deref());
 }
 
-/// The second choice: what was written before is given up, on the operator's word.
+/// The fix's second command skips the events that were written before the publication existed.
 async fn a12_publication_after_slot_skips_what_was_written_before(server: Server) {
-    let scene = Scene::handed_over(server).await;
-    let mut relay = Relay::start(&scene.settings);
+    let fixture = Scene::handed_over(server).await;
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
-    Relay::follow(&scene.settings, &scene.choices(&relay).await[1]);
+    Relay::follow(&fixture.settings, &fixture.choices(&relay).await[1]);
     relay.wait_state("streaming").await;
-    scene.database.insert("order", "a", 2).await;
-    scene.reads(&[2]);
-    scene.database.wait_confirmed(scene.database.wal_end().await).await;
+    fixture.database.insert("order", "a", 2).await;
+    fixture.reads(&[2]);
+    fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
 }
 
-/// A publication that is dropped and made again has a hole: what came before it is delivered.
+/// Event 2 is written between the drop and the recreation of the publication. Only event 1, which precedes it, is delivered.
 async fn a12_publication_made_anew_halts_after_what_came_before(server: Server) {
-    let scene = Scene::new(server).await;
-    scene.publish().await;
-    scene.slot().await;
-    scene.database.insert("order", "a", 1).await;
-    let publication = scene.database.name();
-    scene.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
-    scene.database.insert("order", "a", 2).await;
-    let hole = scene.database.wal_end().await;
-    scene.publish().await;
-    scene.adopt();
-    scene.database.insert("order", "a", 3).await;
+    let fixture = Scene::new(server).await;
+    fixture.publish().await;
+    fixture.slot().await;
+    fixture.database.insert("order", "a", 1).await;
+    let publication = fixture.database.name();
+    fixture.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
+    fixture.database.insert("order", "a", 2).await;
+    let gap_end = fixture.database.wal_end().await;
+    fixture.publish().await;
+    fixture.adopt();
+    fixture.database.insert("order", "a", 3).await;
 
-    let mut relay = Relay::start(&scene.settings);
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
-    scene.reads(&[1]);
+    fixture.reads(&[1]);
     wait_until("two tries more", async || (halts(&relay).len() >= 3).then_some(())).await;
-    let confirmed = scene.database.confirmed().await.unwrap();
-    assert!(confirmed < hole, "{confirmed}");
-    scene.reads(&[1]);
+    let confirmed = fixture.database.confirmed().await.unwrap();
+    assert!(confirmed < gap_end, "{confirmed}");
+    fixture.reads(&[1]);
 }
 
-/// First it is gone, and `init` makes it; then it is too young for what was written in between.
+/// The relay first halts because the publication is missing. After `init` has recreated it, the relay halts because the
+/// publication is newer than event 2.
 async fn a12_publication_dropped_while_the_relay_runs_halts_until_it_is_recovered(server: Server) {
-    let scene = Scene::new(server).await;
-    scene.publish().await;
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.database.insert("order", "a", 1).await;
-    scene.reads(&[1]);
-    let publication = scene.database.name();
-    scene.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
-    scene.database.insert("order", "a", 2).await;
-    let hole = scene.database.wal_end().await;
+    let fixture = Scene::new(server).await;
+    fixture.publish().await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.database.insert("order", "a", 1).await;
+    fixture.reads(&[1]);
+
+    let publication = fixture.database.name();
+    fixture.database.sql().run(&format!("DROP PUBLICATION {publication}")).await;
+    fixture.database.insert("order", "a", 2).await;
+    let gap_end = fixture.database.wal_end().await;
     relay.wait_for_log(&["ERROR", "halted", publication, "does not exist", "init"]).await;
     relay.wait_state("halted").await;
 
-    Relay::init(&scene.settings, &scene.database.admin_url());
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
     relay.wait_for_log(&["ERROR", "halted", "was created after the position"]).await;
-    assert!(scene.database.confirmed().await.unwrap() < hole);
-    Relay::follow(&scene.settings, &scene.choices(&relay).await[0]);
+    assert!(fixture.database.confirmed().await.unwrap() < gap_end);
+    Relay::follow(&fixture.settings, &fixture.choices(&relay).await[0]);
     relay.wait_state("streaming").await;
-    scene.reads(&[1, 2]);
+    fixture.reads(&[1, 2]);
 }
 
-/// When each line `halted` of the log was written, in seconds of the day.
+/// Returns the time of each `halted` line in the relay's log, in seconds since midnight. Each failed attempt logs one.
 fn halts(relay: &Relay) -> Vec<f64> {
     let log = relay.log();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -126,7 +134,7 @@ fn halts(relay: &Relay) -> Vec<f64> {
     halted.map(|line| seconds_of_the_day(line["timestamp"].as_str().unwrap())).collect()
 }
 
-/// Of `2026-11-29T10:11:12.131415Z`.
+/// Converts a timestamp such as `2026-11-29T10:11:12.131415Z` to seconds since midnight.
 fn seconds_of_the_day(timestamp: &str) -> f64 {
     let (_day, time) = timestamp.trim_end_matches('Z').split_once('T').unwrap();
     time.split(':').fold(0.0, |sum, part| sum * 60.0 + part.parse::<f64>().unwrap())
@@ -139,26 +147,27 @@ struct Scene {
 }
 
 impl Scene {
-    /// A table, and nothing else.
+    /// Creates an outbox table and its topic, but no publication, slot or stored state.
     async fn new(server: Server) -> Self {
         let database = Database::create(server, "a12").await;
         database.create_outbox().await;
         database.sql().run(&format!("DROP PUBLICATION {}", database.name())).await;
         let topics = Topics::new(&kafka_brokers(), "a12");
+        // The topic has one partition and one replica.
         topics.create("order", 1, 1, &[]).await;
         let settings =
             Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
         Self { settings, topics, database }
     }
 
-    /// The case: slot, event, publication.
+    /// Creates the slot, inserts event 1, and only then creates the publication and runs `init`.
     async fn handed_over(server: Server) -> Self {
-        let scene = Self::new(server).await;
-        scene.slot().await;
-        scene.database.insert("order", "a", 1).await;
-        scene.publish().await;
-        scene.adopt();
-        scene
+        let fixture = Self::new(server).await;
+        fixture.slot().await;
+        fixture.database.insert("order", "a", 1).await;
+        fixture.publish().await;
+        fixture.adopt();
+        fixture
     }
 
     async fn publish(&self) {
@@ -173,23 +182,24 @@ impl Scene {
         self.database.sql().value(create).await;
     }
 
-    /// What is left for `init`: the marker and the grants.
+    /// Runs `init`, which keeps the existing slot and publication, and adds the stored state and the grants.
     fn adopt(&self) {
         Relay::init(&self.settings, &self.database.admin_url());
     }
 
-    /// The two commands of the fix.
+    /// Returns the two commands in the halted relay's fix. The first backfills the gap, and the second skips it.
     async fn choices(&self, relay: &Relay) -> [String; 2] {
         let status = relay.status().await.unwrap();
         typed(status["fix"].as_str().unwrap()).try_into().unwrap()
     }
 
-    /// These events are in the log, in this order, and no others.
+    /// Waits for the `expected` events, and asserts that the topic has exactly these, in order and ignoring duplicates.
+    /// Returns the topic's records.
     fn reads(&self, expected: &[u32]) -> Vec<Record> {
         let expected: Vec<String> = expected.iter().map(|n| format!("{{\"n\": {n}}}")).collect();
         let mut reader = Reader::new(&self.topics);
-        let all = |records: &[Record]| first_texts(records).len() >= expected.len();
-        reader.read_until("all events", all);
+        let has_all_events = |records: &[Record]| first_texts(records).len() >= expected.len();
+        reader.read_until("all events", has_all_events);
         assert_eq!(first_texts(reader.read_to_end()), expected);
         reader.records().to_vec()
     }
