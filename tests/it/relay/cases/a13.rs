@@ -1,4 +1,5 @@
-//! A13, changes other than inserts: none of them is an event, none of them stops the stream.
+//! Tests that updates, deletes and truncates of an outbox table produce no events, and that they stop the relay only
+//! if the table is configured to halt on them.
 
 use serde_json::json;
 
@@ -8,18 +9,21 @@ use crate::support::{
 
 on_postgres!(a13_update_delete_truncate_are_no_events, a13_an_update_halts_where_the_table_says_so,);
 
-/// A publication of everything, of another table too, whose changes are nobody's concern: an event that is
-/// deleted in its own transaction is one all the same, and CONF passes every transaction.
+/// The publication includes every operation and an unrelated table. Only inserts into the outbox become events, even
+/// if the same transaction deletes the row, and the confirmed position passes every transaction.
 async fn a13_update_delete_truncate_are_no_events(server: Server) {
     let database = Database::create(server, "a13").await;
     database.create_outbox().await;
-    let other = "CREATE TABLE other (id int PRIMARY KEY); INSERT INTO other VALUES (1)";
-    database.sql().run(other).await;
-    let add = format!("ALTER PUBLICATION {} ADD TABLE other", database.name());
-    database.sql().run(&add).await;
-    let everything = "SET (publish = 'insert, update, delete, truncate')";
-    database.sql().run(&format!("ALTER PUBLICATION {} {everything}", database.name())).await;
+    let create_other_table =
+        "CREATE TABLE other (id int PRIMARY KEY); INSERT INTO other VALUES (1)";
+    database.sql().run(create_other_table).await;
+    let publish_other_table = format!("ALTER PUBLICATION {} ADD TABLE other", database.name());
+    database.sql().run(&publish_other_table).await;
+    let all_operations = "SET (publish = 'insert, update, delete, truncate')";
+    database.sql().run(&format!("ALTER PUBLICATION {} {all_operations}", database.name())).await;
+
     let topics = Topics::new(&kafka_brokers(), "a13");
+    // The topic has 1 partition and a replication factor of 1.
     topics.create("order", 1, 1, &[]).await;
     let settings =
         Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
@@ -31,7 +35,8 @@ async fn a13_update_delete_truncate_are_no_events(server: Server) {
     database.insert("order", "a", 1).await;
     sql.run("DELETE FROM outbox; COMMIT").await;
     database.insert("order", "a", 2).await;
-    // Each in a transaction of its own.
+
+    // Each change is a separate transaction, which the relay must confirm.
     for change in [
         "UPDATE other SET id = 2",
         "UPDATE outbox SET type = 'X'",
@@ -52,6 +57,7 @@ async fn a13_update_delete_truncate_are_no_events(server: Server) {
     assert_eq!(first_texts(records), ["{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]);
     assert!(records.iter().all(|record| record.header("eventType") == Some("happened")));
 
+    // The relay warns only once, but counts every ignored change to the outbox.
     relay.wait_for_log(&["WARN", "update", "only inserts are events"]).await;
     assert_eq!(relay.log().matches("only inserts are events").count(), 1, "{}", relay.log());
     for (operation, count) in [("update", 2.0), ("delete", 2.0), ("truncate", 1.0)] {
@@ -61,24 +67,27 @@ async fn a13_update_delete_truncate_are_no_events(server: Server) {
     }
 }
 
-/// `init` has the publication publish what the policies wait for, and not before the application's own updates would
-/// still work.
+/// `init` adds the operations that `on_update` and `on_delete` need to the publication. It refuses to do so while the
+/// table has no replica identity, because the application's own updates and deletes would then fail.
 async fn a13_an_update_halts_where_the_table_says_so(server: Server) {
     let database = Database::create(server, "a13").await;
     database.create_outbox().await;
     let sql = database.sql();
     let topics = Topics::new(&kafka_brokers(), "a13");
     topics.create("order", 1, 1, &[]).await;
-    let plain = Settings::new(&database, &topics);
-    Relay::init(&plain, &database.admin_url());
+    let default_settings = Settings::new(&database, &topics);
+    Relay::init(&default_settings, &database.admin_url());
+
+    // The publication does not include updates yet, so the relay exits with code 1.
     let policy = json!([{"table": "public.outbox", "on_update": "halt", "on_delete": "warn"}]);
-    let settings = plain.with("source.postgres.tables", policy);
+    let settings = default_settings.with("source.postgres.tables", policy);
     let refusal = Refusal::of(&settings, &[]).await;
     refusal.says(
         1,
         &["does not publish the operation required by `on_update` of table `public.outbox`"],
     );
 
+    // Without a replica identity, `init` fails and deletes still work. It succeeds once its fix has been applied.
     sql.run("ALTER TABLE outbox DROP CONSTRAINT outbox_pkey").await;
     let init = Relay::command(&settings, "init", &["--url", &database.admin_url()]);
     let stderr = String::from_utf8(init.stderr).unwrap();
@@ -89,6 +98,7 @@ async fn a13_an_update_halts_where_the_table_says_so(server: Server) {
     }
     Relay::init(&settings, &database.admin_url());
 
+    // A delete causes a warning, and an update halts the relay.
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "a", 1).await;
     sql.run("DELETE FROM outbox").await;
@@ -104,6 +114,7 @@ async fn a13_an_update_halts_where_the_table_says_so(server: Server) {
     );
     assert!(!relay.log().contains("was recreated"), "{}", relay.log());
 
+    // After a reload with a milder policy, the relay continues past the update.
     let policy = json!([{"table": "public.outbox", "on_update": "warn"}]);
     relay.reload(&settings.with("source.postgres.tables", policy));
     let mut reader = Reader::new(&topics);

@@ -1,5 +1,5 @@
-//! A14, a topic that is missing or denied: told soon, nothing lost or confirmed, the other topic goes
-//! on, and everything flows again without a restart once the topic can be written.
+//! Tests Kafka topics that are missing, denied by an ACL, or reject an event's timestamp. The relay reports the cause,
+//! loses nothing, and keeps delivering to other topics. It resumes without a restart once the topic accepts events.
 
 use serde_json::json;
 
@@ -16,57 +16,67 @@ on_postgres!(
     a14_events_from_the_future_hold_up_no_other,
 );
 
-/// Of the relay's session: status updates, which say how long "stays" is, come several times in one.
+/// The relay sends several status updates per timeout, so a short one speeds up the checks that wait for those updates.
 const TIMEOUT: &str = "4s";
 
 const ROWS: u32 = 10;
 
-/// One that is missing, one that we may not even see, and one that we may only see.
+/// Three relays cannot write to their `invoice` topics. The first topic does not exist (`missing`), the second grants
+/// no permission (`hidden`), and the third grants only Describe (`denied`).
 async fn a14_topic_missing_or_denied(server: Server) {
     let kafka = PrivateKafka::lent().await;
-    let watched = Watched::new().await;
+    let alerts = Watched::new().await;
     let mut missing = Story::new(server, &kafka, "a14m").await;
-    missing.settings = watched.settings(missing.settings, &[("halted", json!({}))]);
+    // The first relay also raises an alert while it is halted.
+    missing.settings = alerts.settings(missing.settings, &[("halted", json!({}))]);
     let mut hidden = Story::new(server, &kafka, "a14h").await.under_acls(&kafka);
     let mut denied = Story::new(server, &kafka, "a14d").await.under_acls(&kafka);
     hidden.create_invoice().await;
     denied.create_invoice().await;
-    let both = |word| [hidden.topics.name(word), denied.topics.name(word)];
-    let orders = both("order");
-    let invoices = both("invoice");
+
+    let hidden_and_denied_topics =
+        |suffix| [hidden.topics.name(suffix), denied.topics.name(suffix)];
+    let orders = hidden_and_denied_topics("order");
+    let invoices = hidden_and_denied_topics("invoice");
     allow(&kafka, "Write", &orders);
+    // The second of these topics belongs to `denied`.
     allow(&kafka, "Describe", &invoices[1..]);
 
-    let mut stories = [&mut missing, &mut hidden, &mut denied];
-    for story in &mut stories {
-        story.start_relay().await;
-        story.write().await;
+    let mut fixtures = [&mut missing, &mut hidden, &mut denied];
+    for fixture in &mut fixtures {
+        fixture.start_relay().await;
+        fixture.write().await;
     }
-    let denied = "TOPIC_AUTHORIZATION_FAILED";
-    for (story, code) in stories.iter_mut().zip(["UNKNOWN_TOPIC_OR_PART", denied, denied]) {
-        story.is_held_up(code).await;
+    let unauthorized = "TOPIC_AUTHORIZATION_FAILED";
+    for (fixture, code) in
+        fixtures.iter_mut().zip(["UNKNOWN_TOPIC_OR_PART", unauthorized, unauthorized])
+    {
+        fixture.is_held_up(code).await;
     }
 
-    let words = [&*stories[0].topics.name("invoice"), "UNKNOWN_TOPIC_OR_PART"];
-    watched.fires("PgoutboxHalted", &words).await;
+    let words = [&*fixtures[0].topics.name("invoice"), "UNKNOWN_TOPIC_OR_PART"];
+    alerts.fires("PgoutboxHalted", &words).await;
 
-    stories[0].create_invoice().await;
+    // Once the topics are writable, all three relays resume and the alert resolves.
+    fixtures[0].create_invoice().await;
     allow(&kafka, "Write", &invoices);
-    for story in &mut stories {
-        story.flows().await;
+    for fixture in &mut fixtures {
+        fixture.flows().await;
     }
-    watched.is_over("PgoutboxHalted").await;
+    alerts.is_over("PgoutboxHalted").await;
 }
 
-/// An event has its commit's time, and a topic may refuse what is older than a day, say: its setting is to blame,
-/// not the event, and once that is mended all of them flow.
+/// A record's timestamp is its commit time, and a topic may reject old timestamps. The fix must name the topic's
+/// setting instead of blaming the event, and all events are delivered once the limit is raised.
 async fn a14_topic_that_refuses_old_events_is_named_with_its_setting(server: Server) {
     let database = Database::create(server, "a14t").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a14t");
+    // The topic has 1 partition and a replication factor of 1.
     topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "1")]).await;
     let settings = Settings::new(&database, &topics).halting().with_short_waits();
     Relay::init(&settings, &database.admin_url());
+
     database.insert("order", "a", 1).await;
     database.insert("order", "a", 2).await;
     let mut relay = Relay::start(&settings);
@@ -74,13 +84,15 @@ async fn a14_topic_that_refuses_old_events_is_named_with_its_setting(server: Ser
     let status = relay.status().await.unwrap();
     let fix = status["fix"].as_str().unwrap();
     assert!(fix.contains("--add-config message.timestamp.before.max.ms="), "{status}");
+
+    // `i64::MAX` disables the limit.
     topics.configure("order", &[("message.timestamp.before.max.ms", "9223372036854775807")]).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(2);
     relay.wait_state("streaming").await;
 }
 
-/// A writer's clock is wrong, and its events have the times of their rows.
+/// The timestamps come from a column, and one writer's clock is further ahead than the hour that the topic allows.
 async fn a14_events_from_the_future_hold_up_no_other(server: Server) {
     let database = Database::create(server, "a14f").await;
     database.create_outbox().await;
@@ -90,18 +102,21 @@ async fn a14_events_from_the_future_hold_up_no_other(server: Server) {
         .with("routes.0.timestamp", json!({"column": "created_at"}));
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
+
+    // Each of the 40 events has its number as its key. The odd ones are dated five hours ahead.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
                   SELECT 'order', n, 'happened', jsonb_build_object('n', n), now() + n % 2 * interval '5 hours'
                   FROM generate_series(1, 40) AS n";
     database.sql().run(insert).await;
+
     let mut reader = Reader::new(&topics);
-    assert!(
-        reader.read_count(20).iter().all(|it| it.key.as_deref().unwrap().last().unwrap() % 2 == 0)
-    );
+    // An ASCII digit has the same parity as its value.
+    let has_even_key = |record: &Record| record.key.as_deref().unwrap().last().unwrap() % 2 == 0;
+    assert!(reader.read_count(20).iter().all(has_even_key));
     let waiting = listed(&settings, &[]);
     assert!(waiting.iter().all(|it| it["code"] == "INVALID_TIMESTAMP"), "{waiting:?}");
     assert_eq!(waiting.len(), 20);
-    // Each refusal by the broker costs all topics a new producer.
+    // Each rejection by the broker replaces the producer of all topics, so not every bad event may reach the broker.
     let replaced = relay.log().matches("replacing the producer").count();
     assert!(replaced < 10, "{replaced}");
 
@@ -114,29 +129,33 @@ async fn a14_events_from_the_future_hold_up_no_other(server: Server) {
 /// events keep their order.
 async fn a14_topic_created_in_the_meantime(server: Server) {
     let kafka = PrivateKafka::lent().await;
-    let mut story = Story::new(server, &kafka, "a14n").await;
-    story.start_relay().await;
+    let mut fixture = Story::new(server, &kafka, "a14n").await;
+    fixture.start_relay().await;
+
     for n in 0..100 {
         if n == 30 {
-            story.create_invoice().await;
+            fixture.create_invoice().await;
         }
-        story.database.insert("invoice", "a", n).await;
+        fixture.database.insert("invoice", "a", n).await;
     }
-    let reader = &mut story.reader;
+
+    let reader = &mut fixture.reader;
     reader.read_until("all events", |records| first_texts(records).len() >= 100);
     assert_eq!(first_texts(reader.records()), texts(0..100));
-    let log = story.relay.as_ref().unwrap().log();
+    let log = fixture.relay.as_ref().unwrap().log();
     assert!(!log.contains("\"level\":\"ERROR\""), "an alert: {log}");
 }
 
-/// Write implies Describe.
+/// Adds an ACL that allows the relay's user `operation` on `topics`. In Kafka, Write implies Describe.
 fn allow(kafka: &PrivateKafka, operation: &str, topics: &[String]) {
     let grant = ["--add", "--allow-principal", "User:relay", "--operation", operation];
     let topics = topics.iter().flat_map(|topic| ["--topic", topic]);
     kafka.acl(&grant.into_iter().chain(topics).collect::<Vec<_>>());
 }
 
+/// A relay that halts on rejected events, with its own database and topics.
 struct Story {
+    /// This is `None` until `start_relay` is called.
     relay: Option<Relay>,
     settings: Settings,
     reader: Reader,
@@ -145,22 +164,23 @@ struct Story {
 }
 
 impl Story {
-    /// With a topic `order`, and without a topic `invoice`, on a broker that creates none by itself.
-    async fn new(server: Server, kafka: &PrivateKafka, hint: &str) -> Self {
-        let database = Database::create(server, hint).await;
+    /// Creates the topic `order` but not `invoice`. The broker does not create topics automatically.
+    async fn new(server: Server, kafka: &PrivateKafka, name_hint: &str) -> Self {
+        let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
-        let topics = Topics::new(&kafka.brokers(), hint);
+        let topics = Topics::new(&kafka.brokers(), name_hint);
         topics.create("order", 1, 1, &[]).await;
         let settings = Settings::new(&database, &topics)
             .halting()
             .with("source.postgres.wal_sender_timeout", TIMEOUT);
         Relay::init(&settings, &database.admin_url());
+        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
         database.create_witness().await;
         let reader = Reader::new(&topics);
         Self { relay: None, settings, reader, topics, database }
     }
 
-    /// The relay may do what ACLs say.
+    /// Makes the relay log in with SASL, as a user that is subject to ACLs.
     fn under_acls(mut self, kafka: &PrivateKafka) -> Self {
         let brokers = vec![kafka.sasl_brokers()];
         self.settings = self.settings.with("sinks.events.kafka.brokers", brokers);
@@ -178,7 +198,7 @@ impl Story {
         self.relay = Some(Relay::streaming(&self.settings).await);
     }
 
-    /// Invoices and orders in turn.
+    /// Commits the events of both topics alternately, starting with an invoice.
     async fn write(&self) {
         for n in 0..ROWS {
             self.database.insert("invoice", "a", n).await;
@@ -186,14 +206,15 @@ impl Story {
         }
     }
 
+    /// Asserts that the relay halts with the Kafka error `code`, and still delivers the orders but confirms nothing.
     async fn is_held_up(&mut self, code: &str) {
         let topic = self.topics.name("invoice");
         let words = ["\"level\":\"ERROR\"", &topic, code];
         let relay = self.relay.as_mut().unwrap();
         relay.wait_for_log(&words).await;
         relay.wait_state("halted").await;
-        let (ready, reason) = relay.get("/readyz").await.unwrap();
-        assert_eq!(ready, 503);
+        let (http_status, reason) = relay.get("/readyz").await.unwrap();
+        assert_eq!(http_status, 503);
         assert!(reason.contains(&topic) && reason.contains(code), "{reason}");
         assert_eq!(relay.get("/livez").await.unwrap().0, 200);
         assert_eq!(relay.metric("pgoutbox_sink_blocked", &[]).await, Some(1.0));
@@ -203,14 +224,18 @@ impl Story {
             first_texts(&of_topic(records, &order)).len() == ROWS as usize
         });
         assert_eq!(first_texts(&of_topic(records, &order)), texts(0..ROWS));
-        let end = self.database.commit_ends().await[0];
+
+        let first_invoice_end = self.database.commit_ends().await[0];
         let database = &self.database;
         database
-            .over_replies(2, async |_| assert!(database.confirmed().await.unwrap() < end))
+            .over_replies(2, async |_| {
+                assert!(database.confirmed().await.unwrap() < first_invoice_end)
+            })
             .await;
         assert!(of_topic(self.reader.read_to_end(), &topic).is_empty());
     }
 
+    /// Waits until all events are delivered in order and confirmed, and the relay is streaming again.
     async fn flows(&mut self) {
         let order = self.topics.name("order");
         let invoice = self.topics.name("invoice");
@@ -220,6 +245,7 @@ impl Story {
         for topic in [order, invoice] {
             assert_eq!(first_texts(&of_topic(records, &topic)), texts(0..ROWS), "{topic}");
         }
+
         let end = *self.database.commit_ends().await.last().unwrap();
         self.database.wait_confirmed(end).await;
         let relay = self.relay.as_mut().unwrap();

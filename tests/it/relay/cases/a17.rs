@@ -1,7 +1,8 @@
-//! A17, a million rows in one transaction: read as they come, never held as a whole, and confirmed
-//! when the last of them is acknowledged.
+//! Tests that a huge transaction is delivered in bounded memory, and is confirmed only after Kafka has acknowledged its
+//! last row. The RabbitMQ version of these tests shares the helpers that write the rows.
 //!
-//! 60,000 here, which is twice the window; with `PGOUTBOX_SOAK` set, the real size and timeout.
+//! The transaction has 60,000 rows, which is twice the size of the window. In a soak run (`PGOUTBOX_SOAK`), it has a
+//! million rows and `wal_sender_timeout` is longer.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -18,68 +19,74 @@ use crate::support::{
 
 on_postgres!(a17_million_row_tx_inserted, a17_million_row_tx_copied);
 
-/// What a relay with default settings may use.
+/// The peak memory that a relay with default settings must stay below.
 const MEMORY: u64 = 64 * 1024 * 1024;
 
-/// Keys that the rows of the transaction take in turn.
+/// Row `n` of the large transaction has the key `n % KEY_COUNT`.
 const KEYS: u64 = 100;
 
-/// Records of one look.
+/// How many records to read between two checks of the confirmed position.
 const LOOK: u64 = 5000;
 
-/// The relay is killed at the middle of the transaction; it begins again, and nothing is missing.
+/// The relay is killed halfway through the transaction. The next relay reads it again from the start.
 async fn a17_million_row_tx_inserted(server: Server) {
-    let mut scene = Scene::new(server, "a17i").await;
-    let last = scene.rows - 1;
+    let mut fixture = Scene::new(server, "a17i").await;
+    let last = fixture.rows - 1;
     let statements = format!(
         "{};
          INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
          VALUES ('order', '{}', 'last', jsonb_build_object('n', {last}))",
-        inserted(0..=scene.rows - 2),
+        inserted(0..=fixture.rows - 2),
         last % KEYS
     );
-    let end = scene.database.transaction(&statements).await;
+    let transaction_end = fixture.database.transaction(&statements).await;
 
     // The first relay has no route for the last row, so it cannot finish the transaction while the reader lags behind.
-    let without_last = scene.settings.clone().with("routes.0.match.event_type", "happened");
+    let without_last = fixture.settings.clone().with("routes.0.match.event_type", "happened");
     let mut relay = Relay::start(&without_last);
-    scene.read(scene.rows / 2, end).await;
-    assert!(scene.database.confirmed().await.unwrap() < end);
+    fixture.read(fixture.rows / 2, transaction_end).await;
+    assert!(fixture.database.confirmed().await.unwrap() < transaction_end);
     within_bounds(&relay);
+
     relay.kill();
-    let relay = scene.start().await;
-    scene.read_all(&relay, end).await;
+    let relay = fixture.start().await;
+    fixture.read_all(&relay, transaction_end).await;
 }
 
-/// A COPY writes many rows to the WAL at once, and they share one position. All but the last are
-/// acknowledged, and nothing of the transaction is confirmed.
+/// `COPY` writes many rows in one WAL record, so they share an LSN. All of them are acknowledged, but a final row with
+/// an illegal topic name halts the relay, so the transaction must stay unconfirmed.
 async fn a17_million_row_tx_copied(server: Server) {
-    let mut scene = Scene::new(server, "a17c").await;
-    let end = scene
+    let mut fixture = Scene::new(server, "a17c").await;
+    let transaction_end = fixture
         .database
         .transaction(&format!(
             "{};
              INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
              VALUES ('not legal', 'a', 'happened', '{{}}')",
-            copied(0..=scene.rows - 1)
+            copied(0..=fixture.rows - 1)
         ))
         .await;
-    let mut relay = scene.start().await;
-    let connection = scene.database.walsender().await.unwrap().pid;
-    scene.read(scene.rows, end).await;
+
+    let mut relay = fixture.start().await;
+    let walsender_pid = fixture.database.walsender().await.unwrap().pid;
+    fixture.read(fixture.rows, transaction_end).await;
     relay.wait_state("halted").await;
-    let database = &scene.database;
+
+    let database = &fixture.database;
     database
         .over_replies(5, async |walsender| {
-            assert_eq!(walsender.pid, connection);
+            assert_eq!(walsender.pid, walsender_pid);
             let confirmed = database.confirmed().await.unwrap();
-            assert!(confirmed < end, "{confirmed} was confirmed, the last row ends at {end}");
+            assert!(
+                confirmed < transaction_end,
+                "{confirmed} was confirmed, the last row ends at {transaction_end}"
+            );
         })
         .await;
     within_bounds(&relay);
 }
 
-/// The statement that inserts rows of these numbers.
+/// Returns an `INSERT` of one order event of about 500 bytes for each of `numbers`.
 pub(super) fn inserted(numbers: RangeInclusive<u64>) -> String {
     let (first, last) = numbers.into_inner();
     format!(
@@ -89,10 +96,12 @@ pub(super) fn inserted(numbers: RangeInclusive<u64>) -> String {
     )
 }
 
-/// The statement that copies them, with ids made of the numbers: with a default for the id there
-/// would be one WAL record a row.
+/// Returns a `COPY` of the same rows as [`insert_rows_sql`]. It supplies the IDs, because the column's volatile default
+/// would make PostgreSQL write one WAL record per row.
 pub(super) fn copied(numbers: RangeInclusive<u64>) -> String {
     let (first, last) = numbers.into_inner();
+    // This shell command prints one tab-separated row per number: a UUID derived from the number, the aggregate type,
+    // the key, the event type, and a payload with the number and 480 bytes of padding.
     let rows = format!(
         r#"seq {first} {last} | awk "{{ printf \"%08x-0000-4000-8000-000000000000\\torder\\t%d\\thappened\\t{{\\\"n\\\": %d, \\\"p\\\": \\\"{}\\\"}}\\n\", \$1, \$1 % {KEYS}, \$1 }}""#,
         "x".repeat(480),
@@ -100,8 +109,10 @@ pub(super) fn copied(numbers: RangeInclusive<u64>) -> String {
     format!("COPY outbox (id, aggregate_type, aggregate_id, type, payload) FROM PROGRAM $${rows}$$")
 }
 
+/// An outbox whose large transaction goes to the topic `order`, while small transactions go to `payment`.
 struct Scene {
     others: Others,
+    /// How many order events the large transaction has.
     rows: u64,
     settings: Settings,
     reader: Reader,
@@ -111,61 +122,79 @@ struct Scene {
 }
 
 impl Scene {
-    async fn new(server: Server, hint: &str) -> Self {
+    async fn new(server: Server, name_hint: &str) -> Self {
         let (rows, timeout) = sized((60_000, "2s"), (1_000_000, "10s"));
-        let database = Database::create(server, hint).await;
+        let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
-        let topics = Topics::new(&kafka_brokers(), hint);
+        let topics = Topics::new(&kafka_brokers(), name_hint);
+        // The topic has 4 partitions and a replication factor of 1.
         topics.create("order", 4, 1, &[]).await;
         topics.create("payment", 1, 1, &[]).await;
         let settings = Settings::new(&database, &topics)
             .halting()
             .with("source.postgres.wal_sender_timeout", timeout);
         Relay::init(&settings, &database.admin_url());
+        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
         database.create_witness().await;
         let reader = Reader::new(&topics);
-        let others = Others::start(database.connect().await);
-        Self { others, rows, settings, reader, topics, database, seen: Seen::default() }
+        let background_writer = Others::start(database.connect().await);
+        Self {
+            others: background_writer,
+            rows,
+            settings,
+            reader,
+            topics,
+            database,
+            seen: Seen::default(),
+        }
     }
 
     async fn start(&self) -> Relay {
         Relay::streaming(&self.settings).await
     }
 
-    /// Reads until so many of the transaction's rows have come; nothing is confirmed too early.
-    async fn read(&mut self, rows: u64, end: Lsn) {
+    /// Reads until `rows` distinct rows of the large transaction have arrived, and asserts that it is not confirmed
+    /// before all of its rows are in Kafka.
+    async fn read(&mut self, rows: u64, transaction_end: Lsn) {
         while self.seen.orders < rows {
-            // Before the look at the log: what is confirmed must be in it.
+            // Read the position before the topic, so that everything it confirms must already be in the topic.
             let confirmed = self.database.confirmed().await.unwrap();
-            let few = LOOK.min(rows - self.seen.orders) as usize;
-            self.reader.read_until("more rows", |records| records.len() >= few);
-            if confirmed >= end {
+            let batch_size = LOOK.min(rows - self.seen.orders) as usize;
+            self.reader.read_until("more rows", |records| records.len() >= batch_size);
+            if confirmed >= transaction_end {
                 self.reader.read_to_end();
             }
             for record in self.reader.take() {
                 self.seen.record(&self.topics, &record);
             }
-            let early = confirmed >= end && self.seen.orders < self.rows;
-            assert!(!early, "{confirmed} was confirmed after {} rows", self.seen.orders);
+
+            let is_confirmed_early = confirmed >= transaction_end && self.seen.orders < self.rows;
+            assert!(
+                !is_confirmed_early,
+                "{confirmed} was confirmed after {} rows",
+                self.seen.orders
+            );
         }
     }
 
-    /// Reads the rest on one connection, small transactions and all.
-    async fn read_all(&mut self, relay: &Relay, end: Lsn) {
-        let connection = self.database.walsender().await.unwrap().pid;
-        self.read(self.rows, end).await;
-        self.database.wait_confirmed(end).await;
-        let others = self.others.stop().await;
-        while self.seen.payments < others {
+    /// Reads the rest of the large transaction and all small ones, and asserts that the relay never reconnected.
+    async fn read_all(&mut self, relay: &Relay, transaction_end: Lsn) {
+        let walsender_pid = self.database.walsender().await.unwrap().pid;
+        self.read(self.rows, transaction_end).await;
+        self.database.wait_confirmed(transaction_end).await;
+
+        let payments_written = self.others.stop().await;
+        while self.seen.payments < payments_written {
             self.reader.read_until("small transactions", |records| !records.is_empty());
             for record in self.reader.take() {
                 self.seen.record(&self.topics, &record);
             }
         }
-        let last = self.database.wal_end().await;
-        self.database.wait_confirmed(last).await;
+
+        let wal_end = self.database.wal_end().await;
+        self.database.wait_confirmed(wal_end).await;
         assert_eq!(self.seen.orders, self.rows);
-        assert_eq!(self.database.walsender().await.unwrap().pid, connection);
+        assert_eq!(self.database.walsender().await.unwrap().pid, walsender_pid);
         assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
         within_bounds(relay);
     }
@@ -176,17 +205,17 @@ fn within_bounds(relay: &Relay) {
     assert!(peak < MEMORY, "{} MiB at the most", peak / 1024 / 1024);
 }
 
-/// What has come, by what must come next: too much to be kept as it is.
+/// Checks the order of the records and counts the distinct ones, because there are too many to keep in memory.
 #[derive(Default)]
 struct Seen {
-    /// Next number of each key of the large transaction.
+    /// Maps each key of the large transaction to the row number that must arrive next.
     next: HashMap<u64, u64>,
     orders: u64,
     payments: u64,
 }
 
 impl Seen {
-    /// A number below the next one is a copy; one above it shows a gap, or another order.
+    /// Counts `record` unless it is a duplicate. A number above the expected one means a lost or reordered event.
     fn record(&mut self, topics: &Topics, record: &Record) {
         let value: Value = serde_json::from_str(record.text()).unwrap();
         let n = value["n"].as_u64().unwrap();
@@ -195,6 +224,7 @@ impl Seen {
             self.payments = self.payments.max(n + 1);
             return;
         }
+
         let key = n % KEYS;
         assert_eq!(record.key.as_deref(), Some(key.to_string().as_bytes()));
         let next = self.next.entry(key).or_insert(key);
@@ -206,9 +236,10 @@ impl Seen {
     }
 }
 
-/// One-row transactions of another session, all the time, of the type `payment` and one key.
+/// A task that keeps committing single `payment` events of one key, numbered from 0, in its own SQL session.
 pub(super) struct Others {
     stop: Arc<AtomicBool>,
+    /// The task returns how many events it wrote. This is `None` once it has been stopped.
     task: Option<tokio::task::JoinHandle<u64>>,
 }
 
@@ -239,7 +270,7 @@ impl Others {
         Self { stop, task: Some(task) }
     }
 
-    /// How many there were.
+    /// Stops the writer, and returns how many events it committed.
     pub(super) async fn stop(&mut self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         self.task.take().unwrap().await.unwrap()

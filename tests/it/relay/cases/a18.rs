@@ -1,11 +1,11 @@
-//! A18, the partitioner: a key goes where Java's clients send it, so that a service that reads both
-//! finds it in one partition.
+//! Tests that the relay sends each key to the same partition as Kafka's Java client does, so that a key stays in one
+//! partition when both produce to a topic.
 
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
 quick!(a18_partitioner_is_javas);
 
-/// Partitions of topics of 4, 6 and 12, as Java's murmur2 says.
+/// Each key, with the partition that Java's murmur2 partitioner chooses for it in each of [`TOPICS`].
 const EXPECTED: [(&str, [i32; 3]); 7] = [
     ("ord-1001", [2, 0, 6]),
     ("ord-1002", [0, 2, 8]),
@@ -16,32 +16,35 @@ const EXPECTED: [(&str, [i32; 3]); 7] = [
     ("", [1, 3, 9]),
 ];
 
+/// The name suffix and the partition count of each topic.
 const TOPICS: [(&str, i32); 3] = [("four", 4), ("six", 6), ("twelve", 12)];
 
 async fn a18_partitioner_is_javas(server: Server) {
     let database = Database::create(server, "a18").await;
     database.create_outbox().await;
+    // The topics have a replication factor of 1.
     let topics = Topics::new(&kafka_brokers(), "a18");
-    for (word, partitions) in TOPICS {
-        topics.create(word, partitions, 1, &[]).await;
+    for (suffix, partitions) in TOPICS {
+        topics.create(suffix, partitions, 1, &[]).await;
     }
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
+
     let _relay = Relay::streaming(&settings).await;
-    for (word, _) in TOPICS {
+    for (suffix, _) in TOPICS {
         for (key, _) in EXPECTED {
-            database.insert(word, key, 1).await;
+            database.insert(suffix, key, 1).await;
         }
     }
 
     let mut reader = Reader::new(&topics);
     let records = reader.read_count(EXPECTED.len() * TOPICS.len());
     for (key, partitions) in EXPECTED {
-        for ((word, _), partition) in TOPICS.into_iter().zip(partitions) {
-            let topic = topics.name(word);
+        for ((suffix, _), partition) in TOPICS.into_iter().zip(partitions) {
+            let topic = topics.name(suffix);
             let found: Vec<i32> = records
                 .iter()
-                // The empty key is one, not null.
+                // The empty key must arrive as an empty key, not as a null one.
                 .filter(|record| {
                     record.topic == topic && record.key.as_deref() == Some(key.as_bytes())
                 })

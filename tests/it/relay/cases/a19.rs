@@ -1,4 +1,4 @@
-//! A19, a partitioned outbox: an insert into any leaf is one event, under the root's name.
+//! Tests that an insert into any partition of an outbox table produces exactly one event of the root table.
 
 use crate::support::{
     Database, Reader, Refusal, Relay, Server, Settings, Topics, first_texts, kafka_brokers, typed,
@@ -16,7 +16,7 @@ const OUTBOX: &str = "
     CREATE TABLE outbox_2026_01 PARTITION OF outbox
       FOR VALUES FROM ('2026-01-01') TO ('2026-02-01')";
 
-/// Columns in another order, and one that is gone, as a table has them that was made by hand and attached.
+/// Attaches a separately created partition, which has a different column order and a dropped column.
 const FEBRUARY: &str = "
     CREATE TABLE outbox_2026_02 (
       dropped int, payload jsonb, type text NOT NULL, created_at timestamptz NOT NULL,
@@ -26,42 +26,45 @@ const FEBRUARY: &str = "
     ALTER TABLE outbox ATTACH PARTITION outbox_2026_02
       FOR VALUES FROM ('2026-02-01') TO ('2026-03-01')";
 
-/// With `init`'s publication: by the root or directly, into old leaves and one that is made while the
-/// relay runs.
+/// Rows are inserted both through the root and directly, and one partition is attached while the relay runs.
 async fn a19_partitioned_outbox_is_published_once_from_every_leaf(server: Server) {
-    let scene = Scene::new(server).await;
-    scene.init();
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.insert("outbox", "2026-01-15", 1).await;
-    scene.insert("outbox_2026_01", "2026-01-16", 2).await;
-    scene.reads(2);
-    scene.database.sql().run(FEBRUARY).await;
-    scene.insert("outbox", "2026-02-15", 3).await;
-    scene.insert("outbox_2026_02", "2026-02-16", 4).await;
-    scene.insert("outbox_2026_01", "2026-01-17", 5).await;
-    scene.reads(5);
+    let fixture = Scene::new(server).await;
+    fixture.init();
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert("outbox", "2026-01-15", 1).await;
+    fixture.insert("outbox_2026_01", "2026-01-16", 2).await;
+    fixture.reads(2);
+
+    fixture.database.sql().run(FEBRUARY).await;
+    fixture.insert("outbox", "2026-02-15", 3).await;
+    fixture.insert("outbox_2026_02", "2026-02-16", 4).await;
+    fixture.insert("outbox_2026_01", "2026-01-17", 5).await;
+    fixture.reads(5);
 }
 
-/// Without it, rows come under the leaves' names: the relay names the option, and what was written
-/// before it was set is delivered too.
+/// Without `publish_via_partition_root`, pgoutput sends rows under their partitions' names. The relay refuses to start,
+/// and after its fix is applied, it also delivers the rows that were written while the option was off.
 async fn a19_partitioned_outbox_without_the_root_option_is_refused_and_loses_nothing(
     server: Server,
 ) {
-    let scene = Scene::new(server).await;
-    scene.init();
-    let name = scene.database.name();
-    let option = format!("ALTER PUBLICATION {name} SET (publish_via_partition_root = false)");
-    scene.database.sql().run(&option).await;
-    scene.database.sql().run(FEBRUARY).await;
-    scene.insert("outbox", "2026-01-15", 1).await;
-    scene.insert("outbox_2026_02", "2026-02-15", 2).await;
+    let fixture = Scene::new(server).await;
+    fixture.init();
+    let name = fixture.database.name();
+    let disable_option =
+        format!("ALTER PUBLICATION {name} SET (publish_via_partition_root = false)");
+    fixture.database.sql().run(&disable_option).await;
+    fixture.database.sql().run(FEBRUARY).await;
+    fixture.insert("outbox", "2026-01-15", 1).await;
+    fixture.insert("outbox_2026_02", "2026-02-15", 2).await;
 
     let words = ["outbox", "publish_via_partition_root"];
-    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &words);
-    scene.database.sql().run(&typed(&refusal.fix)[0]).await;
-    scene.insert("outbox", "2026-02-16", 3).await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.reads(3);
+    // The relay must exit with code 1, and with an error that contains the given words.
+    let refusal = Refusal::of(&fixture.settings, &[]).await.says(1, &words);
+    let fix_sql = &typed(&refusal.fix)[0];
+    fixture.database.sql().run(fix_sql).await;
+    fixture.insert("outbox", "2026-02-16", 3).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.reads(3);
 }
 
 struct Scene {
@@ -75,6 +78,7 @@ impl Scene {
         let database = Database::create(server, "a19").await;
         database.sql().run(OUTBOX).await;
         let topics = Topics::new(&kafka_brokers(), "a19");
+        // The topic has 1 partition and a replication factor of 1.
         topics.create("order", 1, 1, &[]).await;
         let settings =
             Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
@@ -85,6 +89,7 @@ impl Scene {
         Relay::init(&self.settings, &self.database.admin_url());
     }
 
+    /// Commits event number `n` into `table`. `day` is its `created_at`, which selects the partition.
     async fn insert(&self, table: &str, day: &str, n: u32) {
         let sql = format!(
             "INSERT INTO {table} (aggregate_type, aggregate_id, type, payload, created_at)
@@ -93,7 +98,7 @@ impl Scene {
         self.database.sql().run(&sql).await;
     }
 
-    /// Events 1 to `last` are in the log, each once.
+    /// Waits for events 1 to `last`, and asserts that the topic has each of them once, in order.
     fn reads(&self, last: usize) {
         let expected: Vec<String> = (1..=last).map(|n| format!("{{\"n\": {n}}}")).collect();
         let mut reader = Reader::new(&self.topics);

@@ -1,22 +1,24 @@
-//! A20, the table changes between two rows: each row is read by the columns that it was written with.
+//! Tests that after DDL on an outbox table, each row is decoded with the columns that the table had when it was written.
 
 use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
 
 on_postgres!(a20_ddl_midstream_is_read_by_the_relation_in_force);
 
-/// Seven states of one table in WAL that was written while the relay was away; the last has no
-/// payload column any more.
+/// Six events are written between changes to the table while no relay runs. The payload column is renamed before the
+/// sixth, so the relay delivers five events and halts until its configuration has the new name.
 async fn a20_ddl_midstream_is_read_by_the_relation_in_force(server: Server) {
     let database = Database::create(server, "a20").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a20");
+    // The topic has 1 partition and a replication factor of 1.
     topics.create("order", 1, 1, &[]).await;
     let settings = Settings::new(&database, &topics)
         .with("routes.0.headers", serde_json::json!({"tenant": "${tenant}"}))
         .with("source.postgres.wal_sender_timeout", "2s");
-    // The table has no `tenant` yet: what `init` makes does not depend on the header.
+    // The column `tenant` does not exist yet, so run `init` without the header, which does not affect what it creates.
     Relay::init(&Settings::new(&database, &topics), &database.admin_url());
 
+    // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
     database.create_witness().await;
     let sql = database.sql();
     database.insert("order", "a", 1).await;
@@ -33,7 +35,10 @@ async fn a20_ddl_midstream_is_read_by_the_relation_in_force(server: Server) {
     let sixth = "INSERT INTO outbox (aggregate_type, aggregate_id, type, body)
                  VALUES ('order', 'a', 'happened', '{\"n\": 6}')";
     sql.run(sixth).await;
-    let [_, _, _, readable, end] = database.commit_ends().await[..] else { panic!("five commits") };
+    // Events 3 and 4 share a transaction.
+    let [_, _, _, fifth_event_end, sixth_event_end] = database.commit_ends().await[..] else {
+        panic!("five commits")
+    };
 
     let mut relay = Relay::start(&settings);
     relay.wait_state("halted").await;
@@ -44,23 +49,28 @@ async fn a20_ddl_midstream_is_read_by_the_relation_in_force(server: Server) {
         assert!(status["reason"].as_str().unwrap().contains(part), "{status}");
     }
     assert!(status["fix"].as_str().unwrap().contains("`columns: {payload: …}`"), "{status}");
-    let told = relay.log().matches("halted: cannot read the next change").count();
-    assert_eq!(told, 1, "{}", relay.log());
-    // The connection is kept, and nothing past the fifth is confirmed over it.
-    database.wait_confirmed(readable).await;
-    database.over_replies(4, async |_| assert!(database.confirmed().await.unwrap() < end)).await;
+    let halt_messages = relay.log().matches("halted: cannot read the next change").count();
+    assert_eq!(halt_messages, 1, "{}", relay.log());
+
+    // The halted relay keeps its replication connection, and confirms nothing past the fifth event.
+    database.wait_confirmed(fifth_event_end).await;
+    database
+        .over_replies(4, async |_| assert!(database.confirmed().await.unwrap() < sixth_event_end))
+        .await;
     check(reader.read_to_end());
     assert!(relay.terminate().await.success());
 
+    // With the new column name, the relay delivers the sixth event.
     let columns = serde_json::json!({"payload": "body"});
     let settings = settings.with("source.postgres.tables.0.columns", columns);
     let _relay = Relay::streaming(&settings).await;
     let records = reader.read_count(6);
     assert_eq!((records.len(), records[5].text()), (6, "{\"n\": 6}"));
     assert_eq!(records[5].header("tenant"), Some("t0"));
-    database.wait_confirmed(end).await;
+    database.wait_confirmed(sixth_event_end).await;
 }
 
+/// Asserts the payload, event type and tenant of events 1 to 5. The first one predates the column `tenant`.
 fn check(records: &[Record]) {
     let seen: Vec<_> = records
         .iter()

@@ -1,5 +1,5 @@
-//! A23, topic names: a name that no broker takes is told before anything is sent, and no two
-//! aggregate types are merged into one topic.
+//! Tests that the relay reports an illegal Kafka topic name without sending its event, and never merges two aggregate
+//! types into one topic. The relays are configured to halt instead of parking. Each event has a number in its payload.
 
 use std::collections::BTreeSet;
 
@@ -18,143 +18,154 @@ on_postgres!(
     a23_topic_name_ends_a_relay_that_exits_on_halt,
 );
 
-/// Of the relay's session: status updates, which say how long "stays" is, come several times in one.
+/// The relay sends several status updates per timeout, so a short one speeds up the checks that wait for those updates.
 const TIMEOUT: &str = "4s";
 
-/// Two keys of different partitions of four (A18's table).
+/// This key and [`OTHER_KEY`] go to different partitions of a topic that has four.
 const KEY: &str = "ord-1001";
 const OTHER: &str = "ord-1002";
 
-/// Each is named with its event, and nothing of it reaches the broker; legal names, the longest and
-/// those that differ by case only among them, go on.
+/// Each illegal name is logged with its event's ID, and the event is not sent. Events with legal names are still
+/// delivered, including the longest possible name and names that differ only in case.
 async fn a23_topic_name_that_is_illegal_halts_by_itself(server: Server) {
-    let mut scene = Scene::new(server, "${aggregate_type}").await;
+    let mut fixture = Scene::new(server, "${aggregate_type}").await;
+    // Kafka allows 249 characters, which include the test's topic prefix.
     let too_long = "x".repeat(240);
-    let longest = "x".repeat(249 - scene.topics.prefix().len());
+    let longest = "x".repeat(249 - fixture.topics.prefix().len());
     let illegal = ["Dont care", "order/line", "Größe", &too_long];
     let legal = ["Order", "order", &longest];
-    for word in legal {
-        scene.topics.create(word, 1, 1, &[]).await;
-    }
-    let mut relay = Relay::streaming(&scene.settings).await;
-    for (n, word) in (0..).zip(illegal) {
-        scene.database.insert(word, KEY, n).await;
-    }
-    for (n, word) in (10..).zip(legal) {
-        scene.database.insert(word, KEY, n).await;
+    for suffix in legal {
+        // The topic has 1 partition and a replication factor of 1.
+        fixture.topics.create(suffix, 1, 1, &[]).await;
     }
 
-    for (n, word) in (0..).zip(illegal) {
-        let id = scene.id(n).await;
-        let name = scene.topics.name(word);
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    // Events 0 to 3 have the illegal names, and events 10 to 12 the legal ones.
+    for (n, suffix) in (0..).zip(illegal) {
+        fixture.database.insert(suffix, KEY, n).await;
+    }
+    for (n, suffix) in (10..).zip(legal) {
+        fixture.database.insert(suffix, KEY, n).await;
+    }
+
+    for (n, suffix) in (0..).zip(illegal) {
+        let id = fixture.id(n).await;
+        let name = fixture.topics.name(suffix);
         relay.wait_for_log(&["\"level\":\"ERROR\"", &id, &name]).await;
     }
     relay.wait_state("halted").await;
-    let (ready, reason) = relay.get("/readyz").await.unwrap();
-    assert_eq!(ready, 503);
+    let (http_status, reason) = relay.get("/readyz").await.unwrap();
+    assert_eq!(http_status, 503);
     assert!(reason.contains("Dont care"), "{reason}");
-    scene.halt(0..4).await;
+    fixture.halt(0..4).await;
     let counted = relay.metric("pgoutbox_events_failed_total", &["reason=\"illegal_topic\""]);
     assert_eq!(counted.await, Some(4.0));
-    for (n, word) in (10..).zip(legal) {
-        scene.read(word, &[n]);
+
+    // The legal events arrive, but the first illegal event is not confirmed.
+    for (n, suffix) in (10..).zip(legal) {
+        fixture.read(suffix, &[n]);
     }
-    let end = scene.database.commit_ends().await[0];
-    scene
+    let end = fixture.database.commit_ends().await[0];
+    fixture
         .database
-        .over_replies(3, async |_| assert!(scene.database.confirmed().await.unwrap() < end))
+        .over_replies(3, async |_| assert!(fixture.database.confirmed().await.unwrap() < end))
         .await;
 
-    scene.skip(0..4).await;
-    let end = scene.database.wal_end().await;
-    scene.database.wait_confirmed(end).await;
+    // Skipping the illegal events ends the halt.
+    fixture.skip(0..4).await;
+    let end = fixture.database.wal_end().await;
+    fixture.database.wait_confirmed(end).await;
     relay.wait_state("streaming").await;
     let topics: BTreeSet<String> =
-        scene.reader.read_to_end().iter().map(|record| record.topic.clone()).collect();
-    assert_eq!(topics, legal.iter().map(|word| scene.topics.name(word)).collect());
+        fixture.reader.read_to_end().iter().map(|record| record.topic.clone()).collect();
+    assert_eq!(topics, legal.iter().map(|suffix| fixture.topics.name(suffix)).collect());
 }
 
-/// `.` and `..` are names of directories to a broker.
+/// Kafka forbids the topic names `.` and `..`, because they refer to directories.
 async fn a23_topic_name_of_dots_halts(server: Server) {
-    let mut scene = Scene::new(server, "").await;
-    scene.settings = scene.settings.with("routes.0.topic", "${aggregate_type}");
-    scene.topics.create("order", 1, 1, &[]).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.database.insert(".", KEY, 0).await;
-    scene.database.insert("..", KEY, 1).await;
-    scene.database.insert(&scene.topics.name("order"), KEY, 2).await;
+    let mut fixture = Scene::new(server, "").await;
+    // Replace the fixture's topic template with one that has no prefix.
+    fixture.settings = fixture.settings.with("routes.0.topic", "${aggregate_type}");
+    fixture.topics.create("order", 1, 1, &[]).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.database.insert(".", KEY, 0).await;
+    fixture.database.insert("..", KEY, 1).await;
+    fixture.database.insert(&fixture.topics.name("order"), KEY, 2).await;
+
     for (n, name) in [(0, "`.`"), (1, "`..`")] {
-        let id = scene.id(n).await;
+        let id = fixture.id(n).await;
         relay.wait_for_log(&["\"level\":\"ERROR\"", &id, name, "not a legal topic"]).await;
     }
-    scene.read("order", &[2]);
+    fixture.read("order", &[2]);
     relay.wait_state("halted").await;
-    scene.halt(0..2).await;
+    fixture.halt(0..2).await;
 }
 
-/// Where the destination is not known, the ordering key tells what must wait: once the event can be
-/// routed, it shall not find a later one before it.
+/// An event with an illegal topic name has no known destination, so all later events of its ordering key must wait.
+/// Otherwise they could be ahead of it in the topic to which a corrected route sends it.
 async fn a23_topic_name_that_is_illegal_holds_its_ordering_key(server: Server) {
-    let mut scene = Scene::new(server, "${type}").await;
-    scene.topics.create("made", 4, 1, &[]).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.insert("made", KEY, 0).await;
-    scene.insert("not legal", KEY, 1).await;
-    scene.insert("made", KEY, 2).await;
-    scene.insert("made", OTHER, 3).await;
+    let mut fixture = Scene::new(server, "${type}").await;
+    fixture.topics.create("made", 4, 1, &[]).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert("made", KEY, 0).await;
+    fixture.insert("not legal", KEY, 1).await;
+    fixture.insert("made", KEY, 2).await;
+    fixture.insert("made", OTHER, 3).await;
+
     relay.wait_state("halted").await;
-    scene.halt(1..2).await;
+    fixture.halt(1..2).await;
     // Partitions are read in any order.
-    scene.reader.read_until("both keys", |records| {
+    fixture.reader.read_until("both keys", |records| {
         let is_there =
             |key: &str| records.iter().any(|record| record.key.as_deref() == Some(key.as_bytes()));
         is_there(KEY) && is_there(OTHER)
     });
-    assert_eq!(scene.of_key(), [0]);
+    assert_eq!(fixture.of_key(), [0]);
 
+    // With a corrected route, the key's events arrive in order.
     relay.kill();
-    scene.settings = scene.settings.with("routes.0.topic", scene.topics.name("made"));
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.reader.read_count(4);
-    assert_eq!(scene.of_key(), [0, 1, 2]);
+    fixture.settings = fixture.settings.with("routes.0.topic", fixture.topics.name("made"));
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.reader.read_count(4);
+    assert_eq!(fixture.of_key(), [0, 1, 2]);
 }
 
-/// To a broker `a.b` and `a_b` are one name; only one of them can exist, and nothing of the other
-/// is put into it.
+/// In Kafka, the names `a.b` and `a_b` collide, so only one can exist. It must not receive the other's events.
 async fn a23_topic_name_that_collides_is_not_merged(server: Server) {
-    let mut scene = Scene::new(server, "${aggregate_type}").await;
-    scene.topics.create("a.b", 1, 1, &[]).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.database.insert("a.b", KEY, 0).await;
-    scene.database.insert("a_b", KEY, 1).await;
-    scene.database.insert("a.b", KEY, 2).await;
-    let topic = scene.topics.name("a_b");
+    let mut fixture = Scene::new(server, "${aggregate_type}").await;
+    fixture.topics.create("a.b", 1, 1, &[]).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.database.insert("a.b", KEY, 0).await;
+    fixture.database.insert("a_b", KEY, 1).await;
+    fixture.database.insert("a.b", KEY, 2).await;
+
+    let topic = fixture.topics.name("a_b");
     relay.wait_for_log(&["\"level\":\"ERROR\"", &topic]).await;
     relay.wait_state("halted").await;
-    scene.read("a.b", &[0, 2]);
-    let end = scene.database.commit_ends().await[1];
-    scene
+    fixture.read("a.b", &[0, 2]);
+    let end = fixture.database.commit_ends().await[1];
+    fixture
         .database
-        .over_replies(3, async |_| assert!(scene.database.confirmed().await.unwrap() < end))
+        .over_replies(3, async |_| assert!(fixture.database.confirmed().await.unwrap() < end))
         .await;
 
-    scene.topics.delete("a.b").await;
-    scene.topics.create("a_b", 1, 1, &[]).await;
-    scene.read("a_b", &[1]);
+    fixture.topics.delete("a.b").await;
+    fixture.topics.create("a_b", 1, 1, &[]).await;
+    fixture.read("a_b", &[1]);
 }
 
-/// `on_halt: exit` makes an exit of it, with the same words.
+/// With `on_halt: exit`, the relay logs the event's ID and topic name, and exits without confirming the event.
 async fn a23_topic_name_ends_a_relay_that_exits_on_halt(server: Server) {
-    let mut scene = Scene::new(server, "${aggregate_type}").await;
-    scene.settings = scene.settings.with("on_halt", "exit");
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.database.insert("Dont care", KEY, 0).await;
+    let mut fixture = Scene::new(server, "${aggregate_type}").await;
+    fixture.settings = fixture.settings.with("on_halt", "exit");
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.database.insert("Dont care", KEY, 0).await;
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     let log = relay.whole_log();
-    let id = scene.id(0).await;
+    let id = fixture.id(0).await;
     assert!(log.contains(&id) && log.contains("Dont care"), "{log}");
-    let end = scene.database.commit_ends().await[0];
-    assert!(scene.database.confirmed().await.unwrap() < end);
+    let end = fixture.database.commit_ends().await[0];
+    assert!(fixture.database.confirmed().await.unwrap() < end);
 }
 
 struct Scene {
@@ -165,7 +176,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// A route to the topic that a template makes.
+    /// Creates an outbox whose only route builds the topic name from the test's unique prefix and `template`.
     async fn new(server: Server, template: &str) -> Self {
         let database = Database::create(server, "a23").await;
         database.create_outbox().await;
@@ -176,17 +187,19 @@ impl Scene {
             .with("source.postgres.wal_sender_timeout", TIMEOUT)
             .with("routes.0.topic", topic);
         Relay::init(&settings, &database.admin_url());
+        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
         database.create_witness().await;
         let reader = Reader::new(&topics);
         Self { settings, reader, topics, database }
     }
 
+    /// Runs `pgoutbox parked skip` for the events with these numbers.
     async fn skip(&self, numbers: std::ops::Range<u32>) {
         let ids = self.ids(numbers).await;
         skip(&self.settings, &ids.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
-    /// Commits one event of this type.
+    /// Commits event number `n` for the order `key`.
     async fn insert(&self, event_type: &str, key: &str, n: u32) {
         self.database
             .sql()
@@ -209,22 +222,22 @@ impl Scene {
         ids
     }
 
-    /// Waits until these events halt the relay, as it lists them, and no others do.
+    /// Waits until `pgoutbox parked list` gives a rejection reason for exactly the events with these numbers.
     async fn halt(&self, numbers: std::ops::Range<u32>) {
         let expected = self.ids(numbers).await;
         wait_while_moving("the events that halt the relay", async || {
             let events = listed(&self.settings, &[]);
-            let refused = events.iter().filter(|event| event["reason"].is_string());
+            let rejected = events.iter().filter(|event| event["reason"].is_string());
             let id = |event: &Value| event["id"].as_str().unwrap().to_owned();
-            let halted: BTreeSet<String> = refused.map(id).collect();
+            let halted: BTreeSet<String> = rejected.map(id).collect();
             if halted == expected { Ok(()) } else { Err(halted) }
         })
         .await;
     }
 
-    /// Waits until a topic has these events, and no others.
-    fn read(&mut self, word: &str, expected: &[u32]) {
-        let topic = self.topics.name(word);
+    /// Waits for the events with the `expected` numbers, and asserts that the topic has only those, in order.
+    fn read(&mut self, suffix: &str, expected: &[u32]) {
+        let topic = self.topics.name(suffix);
         let of_topic = |records: &[crate::support::Record]| -> Vec<_> {
             records.iter().filter(|record| record.topic == topic).cloned().collect()
         };
@@ -236,11 +249,12 @@ impl Scene {
         assert_eq!(first_texts(&of_topic(records)), expected);
     }
 
-    /// Numbers of the events of [`KEY`] that are in the log, in its order, each once.
+    /// Returns the numbers of the delivered events of [`KEY`] in order, without duplicates.
     fn of_key(&mut self) -> Vec<u32> {
-        let of_key =
+        let has_key =
             |record: &&crate::support::Record| record.key.as_deref() == Some(KEY.as_bytes());
-        let records: Vec<_> = self.reader.read_to_end().iter().filter(of_key).cloned().collect();
+        let records: Vec<_> = self.reader.read_to_end().iter().filter(has_key).cloned().collect();
+        // A payload has the form `{"n": 7}`.
         let number = |text: &str| text["{\"n\": ".len()..].trim_end_matches('}').parse().unwrap();
         first_texts(&records).into_iter().map(number).collect()
     }

@@ -1,4 +1,4 @@
-//! A27, a pooler: PgBouncer in transaction mode between the relay and its server.
+//! Tests a relay that connects through PgBouncer in transaction mode: polling works, and replication is refused.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use crate::support::{
 
 on_postgres!(a27_pooler, a27_replication_through_a_pooler_is_refused);
 
+/// The parameters that the relay must not leave changed on a server connection that other clients share.
 const SHARED_SETTINGS: [&str; 5] =
     ["search_path", "statement_timeout", "lock_timeout", "synchronous_commit", "jit"];
 
-/// A relay that polls works through it while others use the same sessions, and changes nothing for them.
+/// The relay shares the pooler's server connections with other clients, and is killed once under load.
 async fn a27_pooler(server: Server) {
     let outbox = PolledOutbox::create(server, "a27").await;
     let database = &outbox.database;
@@ -22,16 +23,19 @@ async fn a27_pooler(server: Server) {
     let url = database.relay_url_at(pooler.port());
     let cluster = Cluster::new(&url);
     let settings = outbox.settings.clone().with("source.postgres.url", &*url);
-    let mut others = Vec::new();
+
+    // Competing clients make the pooler move the relay between server connections.
+    let mut other_clients = Vec::new();
     for _ in 0..4 {
         let client = cluster.connect(database.name()).await;
-        others.push(tokio::spawn(async move {
+        other_clients.push(tokio::spawn(async move {
             loop {
                 client.run("BEGIN; SELECT pg_sleep(0.005); COMMIT").await;
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }));
     }
+
     let load = Workload::endless().start(database).await;
     let mut reader = Reader::new(&outbox.topics);
     let mut relay = Relay::streaming(&settings).await;
@@ -39,16 +43,19 @@ async fn a27_pooler(server: Server) {
     relay.kill();
     let mut relay = Relay::streaming(&settings).await;
     reader.read_count(reader.records().len() + 200);
+
     let history = load.stop().await;
     let records = read_all(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();
     assert!(relay.terminate().await.success());
-    others.iter().for_each(tokio::task::JoinHandle::abort);
+    for client in &other_clients {
+        client.abort();
+    }
 
     others_keep_their_settings(database, &cluster).await;
 }
 
-/// Other clients would get the settings of a relay's ordinary connection.
+/// In WAL mode, the relay's SQL session parameters would leak to the pooler's other clients, so `check` and `run` fail.
 async fn a27_replication_through_a_pooler_is_refused(server: Server) {
     let database = Database::create(server, "a27").await;
     database.create_outbox().await;
@@ -58,29 +65,35 @@ async fn a27_replication_through_a_pooler_is_refused(server: Server) {
     let url = database.relay_url_at(pooler.port());
     let settings = settings.with("source.postgres.url", &*url);
 
-    let place = format!("127.0.0.1:{}/{}", pooler.port(), database.name());
-    let why =
-        format!("replication requires a direct connection, but `{place}` is a connection pooler");
-    let checked = check(&settings).await;
-    let errors = checked.of("error");
-    assert!(errors[0].contains(&why), "{errors:?}");
-    let fix = checked.fix("error", &[&why]);
+    let pooler_address = format!("127.0.0.1:{}/{}", pooler.port(), database.name());
+    let expected_error = format!(
+        "replication requires a direct connection, but `{pooler_address}` is a connection pooler"
+    );
+    let findings = check(&settings).await;
+    let errors = findings.of("error");
+    assert!(errors[0].contains(&expected_error), "{errors:?}");
+    let fix = findings.fix("error", &[&expected_error]);
     assert!(fix.contains("the PostgreSQL host and port"), "{fix}");
-    assert_eq!(errors.iter().filter(|it| it.contains(&place)).count(), 1, "{errors:?}");
+    assert_eq!(errors.iter().filter(|it| it.contains(&pooler_address)).count(), 1, "{errors:?}");
 
-    let ended = tokio::task::spawn_blocking(move || Relay::command(&settings, "run", &[]));
-    let ended = ended.await.unwrap();
-    let said = String::from_utf8(ended.stderr).unwrap();
-    assert!(!ended.status.success() && said.contains(&why) && said.contains(&fix), "{said}");
+    let output = tokio::task::spawn_blocking(move || Relay::command(&settings, "run", &[]));
+    let output = output.await.unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        !output.status.success() && stderr.contains(&expected_error) && stderr.contains(&fix),
+        "{stderr}"
+    );
     others_keep_their_settings(&database, &Cluster::new(&url)).await;
 }
 
+/// Asserts that a client of the pooler sees the same [`SHARED_SETTINGS`] as a direct connection.
 async fn others_keep_their_settings(database: &Database, pooled: &Cluster) {
     let client = pooled.connect(database.name()).await;
     for setting in SHARED_SETTINGS {
-        let own = database.sql().value(&format!("SHOW {setting}")).await;
+        let direct_value = database.sql().value(&format!("SHOW {setting}")).await;
+        // Repeat the query, because the pooler may use a different server connection each time.
         for _ in 0..10 {
-            assert_eq!(client.value(&format!("SHOW {setting}")).await, own, "{setting}");
+            assert_eq!(client.value(&format!("SHOW {setting}")).await, direct_value, "{setting}");
         }
     }
 }
