@@ -1,5 +1,7 @@
-//! A29, a shutdown that hangs: PostgreSQL waits for its walsenders, and a relay that confirms nothing
-//! would keep it from stopping.
+//! Tests that a connected relay never keeps PostgreSQL from shutting down. The server waits until its walsenders'
+//! clients have confirmed everything, so a relay that cannot confirm must disconnect.
+//!
+//! The relay detects a shutdown through its guard connection, an ordinary SQL session beside the replication connection.
 
 use pgoutbox::lsn::Lsn;
 
@@ -15,90 +17,96 @@ on_postgres!(
     a29_shutdown_hang_while_the_broker_stands_still
 );
 
-/// Everything is acknowledged: a fast shutdown is over at once, and the relay goes on afterwards.
+/// The relay also resumes after the server restarts.
 async fn a29_shutdown_hang_with_everything_acknowledged(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "a29a");
-    let mut scene = Scene::start(server, topics).await;
-    scene.write(1).await;
-    Reader::new(&scene.topics).read_count(1);
-    // The end of the WAL is none of the outbox's.
-    scene.database.sql().run("CREATE TABLE busy (x int)").await;
+    let mut fixture = Scene::start(server, topics).await;
+    fixture.write(1).await;
+    Reader::new(&fixture.topics).read_count(1);
+    // Make the WAL end with a change that is unrelated to the outbox.
+    fixture.database.sql().run("CREATE TABLE busy (x int)").await;
 
-    scene.stop_fast();
-    scene.start_again().await;
-    scene.write(2).await;
-    scene.everything_arrives(2).await;
+    fixture.stop_fast();
+    fixture.start_again().await;
+    fixture.write(2).await;
+    fixture.everything_arrives(2).await;
 }
 
-/// A smart shutdown waits for ordinary connections, and tells them nothing: the relay's own must not
-/// be what it waits for, whether everything is acknowledged or not.
+/// A smart shutdown waits for ordinary connections without notifying them, so the relay must close its own unprompted.
 async fn a29_shutdown_hang_smart(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "a29s");
-    let mut scene = Scene::start(server, topics).await;
-    scene.write(1).await;
-    Reader::new(&scene.topics).read_count(1);
+    let mut fixture = Scene::start(server, topics).await;
+    fixture.write(1).await;
+    Reader::new(&fixture.topics).read_count(1);
 
-    scene.disconnect().await;
-    let stop = tokio::task::block_in_place(|| scene.postgres.stop("smart"));
+    fixture.disconnect().await;
+    let stop = tokio::task::block_in_place(|| fixture.postgres.stop("smart"));
     assert!(stop.done, "no end after {:?}", stop.took);
-    scene.start_again().await;
-    scene.write(2).await;
-    scene.everything_arrives(2).await;
+    fixture.start_again().await;
+    fixture.write(2).await;
+    fixture.everything_arrives(2).await;
 }
 
-/// `pg_terminate_backend` of the relay's ordinary connection is no shutdown: the stream goes on.
+/// After `pg_terminate_backend` on the guard connection, the relay reopens it and keeps its replication connection.
 async fn a29_shutdown_hang_is_not_seen_where_only_the_guard_is_ended(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "a29g");
-    let scene = Scene::start(server, topics).await;
-    let walsender = scene.database.walsender().await.unwrap().pid;
+    let fixture = Scene::start(server, topics).await;
+    let walsender_pid = fixture.database.walsender().await.unwrap().pid;
+
     for n in 1..=3 {
-        let guard = scene.guard(None).await;
-        let end = format!("SELECT pg_terminate_backend({guard})");
-        scene.database.sql().run(&end).await;
-        scene.guard(Some(guard)).await;
-        scene.write(n).await;
+        let guard_pid = fixture.guard(None).await;
+        let terminate = format!("SELECT pg_terminate_backend({guard_pid})");
+        fixture.database.sql().run(&terminate).await;
+        fixture.guard(Some(guard_pid)).await;
+        fixture.write(n).await;
     }
-    // Longer than a shutdown would be believed in.
-    scene
+
+    // A relay that assumed a shutdown would disconnect within these eight status updates.
+    fixture
         .database
-        .over_replies(8, async |seen| assert_eq!(seen.pid, walsender, "the stream was given up"))
+        .over_replies(8, async |seen| {
+            assert_eq!(seen.pid, walsender_pid, "the stream was given up")
+        })
         .await;
-    scene.everything_arrives(3).await;
-    assert_eq!(scene.relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
+    fixture.everything_arrives(3).await;
+    assert_eq!(fixture.relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
 }
 
-/// One event is not acknowledged, then so many that the relay has stopped reading: the server stops
-/// all the same, nothing is confirmed, and everything is delivered after its restart.
+/// The server stops although the relay cannot confirm its events, and they are all delivered once the broker resumes.
 async fn a29_shutdown_hang_while_the_broker_stands_still(server: Server) {
     let kafka = PrivateKafka::lent().await;
     let topics = Topics::new(&kafka.brokers(), "a29u");
-    let mut scene = Scene::start(server, topics).await;
-    scene.database.create_witness().await;
+    let mut fixture = Scene::start(server, topics).await;
+    // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
+    fixture.database.create_witness().await;
 
+    // Suspend the only broker, and shut down with one unacknowledged event.
     kafka.signal(0, "STOP");
-    scene.write(1).await;
-    let end = scene.database.commit_ends().await[0];
-    scene.received(1.0).await;
-    scene.stop_fast();
-    scene.start_again().await;
-    scene.is_not_confirmed(end).await;
+    fixture.write(1).await;
+    let end = fixture.database.commit_ends().await[0];
+    fixture.received(1.0).await;
+    fixture.stop_fast();
+    fixture.start_again().await;
+    fixture.is_not_confirmed(end).await;
 
-    scene.write_backlog().await;
-    scene.is_full().await;
-    scene.stop_fast();
-    scene.start_again().await;
-    scene.is_not_confirmed(end).await;
+    // Shut down again with a full window, when the relay no longer reads from the replication connection.
+    fixture.write_backlog().await;
+    fixture.is_full().await;
+    fixture.stop_fast();
+    fixture.start_again().await;
+    fixture.is_not_confirmed(end).await;
 
     kafka.signal(0, "CONT");
-    scene.everything_arrives(1 + BACKLOG).await;
-    let all = scene.database.wal_end().await;
-    scene.database.wait_confirmed(all).await;
+    fixture.everything_arrives(1 + BACKLOG).await;
+    let wal_end = fixture.database.wal_end().await;
+    fixture.database.wait_confirmed(wal_end).await;
 }
 
-/// Rows of [`PADDING`] bytes each: far more than the window and every buffer on the way.
+/// This many rows of [`PADDING_BYTES`] each far exceed the window and all network buffers.
 const BACKLOG: u32 = 2000;
 const PADDING: usize = 10_000;
 
+/// A streaming relay with a small window, on a PostgreSQL server that the test may stop.
 struct Scene {
     relay: Relay,
     topics: Topics,
@@ -111,6 +119,7 @@ impl Scene {
         let postgres = PrivatePostgres::start(server, &[]).await;
         let database = Database::create_on(&postgres.cluster(), "a29").await;
         database.create_outbox().await;
+        // The topic has 1 partition and a replication factor of 1.
         topics.create("order", 1, 1, &[]).await;
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.wal_sender_timeout", "2s")
@@ -123,7 +132,7 @@ impl Scene {
         self.database.insert("order", "a", n).await;
     }
 
-    /// Numbers from 2 on, since 1 has been written.
+    /// Commits the backlog. Its numbers start at 2, because the test has already written event 1.
     async fn write_backlog(&self) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
@@ -143,31 +152,33 @@ impl Scene {
         .await;
     }
 
-    /// Waits until the walsender cannot send any more, since the relay does not read.
+    /// Waits until the walsender is blocked in a write and makes no progress, because the relay has stopped reading.
     async fn is_full(&self) {
         let walsender = wait_until("a stream", async || self.database.walsender().await);
-        let stuck = format!(
+        let blocked_query = format!(
             "SELECT 1 FROM pg_stat_activity
              WHERE pid = {} AND wait_event = 'WalSenderWriteData'",
             walsender.await.pid
         );
+
         let mut sent = Lsn::ZERO;
         wait_until("a relay that does not read", async || {
             let before = std::mem::replace(&mut sent, self.database.walsender().await?.sent);
-            self.database.sql().value(&stuck).await.filter(|_| before == sent)
+            let is_blocked = self.database.sql().value(&blocked_query).await.is_some();
+            (is_blocked && before == sent).then_some(())
         })
         .await;
     }
 
-    /// `pg_ctl` gives up after 15 seconds, three times what the case allows: on a busy machine the
-    /// server takes its own time.
+    /// Asserts that a fast shutdown completes. It should take at most 5 s, but `pg_ctl` waits for 15 s, because the server
+    /// itself can be slow on a busy machine.
     fn stop_fast(&mut self) {
         let stop = tokio::task::block_in_place(|| self.postgres.stop("fast"));
         assert!(stop.done, "no end after {:?}", stop.took);
         eprintln!("stopped after {:?}", stop.took);
     }
 
-    /// Starts the server, and waits until the relay has found it.
+    /// Starts the server, and waits until the relay has reconnected.
     async fn start_again(&mut self) {
         self.postgres.start_again().await;
         self.database.reconnect().await;
@@ -179,6 +190,7 @@ impl Scene {
         self.database.disconnect().await;
     }
 
+    /// Asserts that the confirmed position stays before `end` for three status updates.
     async fn is_not_confirmed(&self, end: Lsn) {
         let database = &self.database;
         database
@@ -189,12 +201,13 @@ impl Scene {
             .await;
     }
 
-    /// Every number from 1 to `last`, in order of first occurrences.
+    /// Waits for events 1 to `last`, and asserts that they arrived in order, ignoring duplicates.
     async fn everything_arrives(&self, last: u32) {
         let mut reader = Reader::new(&self.topics);
         let count = last as usize;
         reader
             .read_until("all events", |all| all.len() >= count && first_texts(all).len() >= count);
+
         let number = |text: &str| {
             let value: serde_json::Value = serde_json::from_str(text).unwrap();
             value["n"].as_u64().unwrap()
@@ -203,13 +216,13 @@ impl Scene {
         assert_eq!(numbers, (1..=u64::from(last)).collect::<Vec<_>>());
     }
 
-    /// The relay's ordinary connection, once it is another than `before`.
-    async fn guard(&self, before: Option<u32>) -> u32 {
+    /// Waits for a guard connection, and returns its PID. The connection with `ignored_pid`, if given, does not count.
+    async fn guard(&self, ignored_pid: Option<u32>) -> u32 {
         wait_until("the relay's ordinary connection", async || {
             let query = "SELECT pid FROM pg_stat_activity
                          WHERE application_name = 'pgoutbox:orders guard'";
             let pid = self.database.sql().value(query).await?.parse().unwrap();
-            (before != Some(pid)).then_some(pid)
+            (ignored_pid != Some(pid)).then_some(pid)
         })
         .await
     }

@@ -1,4 +1,5 @@
-//! A30, JSON that a parser would harm or refuse, wherever the relay has to look into it. (`events::messages` has the brokers.)
+//! Tests that JSON which a typical parser would alter or reject stays unchanged wherever the relay inspects or embeds it.
+//! The test uses the stdout sink; `routing::events::messages` covers the brokers.
 
 use serde_json::{Value, json};
 
@@ -6,10 +7,20 @@ use crate::support::{Database, Relay, Server, Settings};
 
 on_each_postgres!(a30_json_that_is_looked_into_is_whole);
 
+/// This has a duplicate key, numbers beyond `u64` and `f64`, a trailing zero, uneven spacing, a lone surrogate and a NUL.
 const NUMBERS: &str =
     r#"{"n":18446744073709551623, "n" : 1.10,"e":1E400, "s":["\ud800", "\u0000", "😀"]}"#;
 
-/// In an object of the route's, in text that is said to be JSON, in a CloudEvent, as headers, and in a logical message.
+/// Each case is an event type that passes the JSON through the relay in a different way:
+///
+/// | Case | Where the JSON goes |
+/// |---|---|
+/// | `plain` | It is the payload. |
+/// | `member` | It becomes a member of an object that the route builds. |
+/// | `text` | It becomes such a member too, but comes from the text column `more`. |
+/// | `cloud` | It becomes the `data` of a structured CloudEvent. |
+/// | `headers` | It becomes a header, from an object in the column `more`. |
+/// | `message` | It is the payload within a logical message. |
 async fn a30_json_that_is_looked_into_is_whole(server: Server) {
     let database = Database::create(server, "a30").await;
     let sql = database.sql();
@@ -17,9 +28,10 @@ async fn a30_json_that_is_looked_into_is_whole(server: Server) {
         "CREATE TABLE outbox (id text, aggregate_type text, aggregate_id text, event_type text, payload json, more text)",
     )
     .await;
-    let route = |event_type: &str, more: Value| {
+
+    let route = |event_type: &str, route_options: Value| {
         let mut route = json!({"sink": "out", "match": {"event_type": event_type}});
-        route.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        route.as_object_mut().unwrap().extend(route_options.as_object().unwrap().clone());
         route
     };
     let settings = Settings::stdout(&database)
@@ -36,42 +48,47 @@ async fn a30_json_that_is_looked_into_is_whole(server: Server) {
         );
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
-    // Five megabytes, a thousand levels deep.
+
+    // The second document has 5 MB and is nested a thousand levels deep.
     let deep = format!("{}\"{}\"{}", "[".repeat(1000), "x".repeat(5_000_000), "]".repeat(1000));
-    let places = ["plain", "member", "text", "cloud", "headers", "message"];
+    let cases = ["plain", "member", "text", "cloud", "headers", "message"];
     for (round, text) in [NUMBERS, &deep].into_iter().enumerate() {
-        for place in places {
-            let (payload, more) = match place {
+        for case in cases {
+            // The cases that read the column `more` get a placeholder payload.
+            let (payload, more) = match case {
                 "text" => ("1".to_owned(), text.to_owned()),
                 "headers" => ("1".to_owned(), format!("{{\"h\": {text}}}")),
                 _ => (text.to_owned(), String::new()),
             };
-            let write = match place {
+            let write = match case {
                 "message" => format!(
                     "SELECT pg_logical_emit_message(true, 'outbox',
                        $t${{\"aggregate_type\": \"a\", \"aggregate_id\": \"k\", \"event_type\": \"message\", \"payload\": {payload}}}$t$)"
                 ),
                 _ => format!(
-                    "INSERT INTO outbox VALUES ('1', 'a', 'k', '{place}', $t${payload}$t$, $t${more}$t$)"
+                    "INSERT INTO outbox VALUES ('1', 'a', 'k', '{case}', $t${payload}$t$, $t${more}$t$)"
                 ),
             };
             sql.run(&write).await;
         }
-        let events = relay.wait_printed(places.len() * (round + 1)).await;
-        for (event, place) in events[places.len() * round..].iter().zip(places) {
+
+        // The output accumulates, so skip the events of the previous round.
+        let events = relay.wait_printed(cases.len() * (round + 1)).await;
+        for (event, case) in events[cases.len() * round..].iter().zip(cases) {
             let payload = event["payload"].as_str().unwrap();
-            let is_whole = match place {
+            let is_unchanged = match case {
                 "plain" | "message" => payload == text,
                 "headers" => event["headers"]["h"] == *text,
                 "cloud" => payload.ends_with(&format!(",\"data\":{text}}}")),
                 _ => payload == format!("{{\"p\":{text}}}"),
             };
-            assert!(is_whole, "{place}: {}", payload.chars().take(500).collect::<String>());
+            assert!(is_unchanged, "{case}: {}", payload.chars().take(500).collect::<String>());
         }
     }
 
-    // What no text can hold is not left out, nor changed.
-    let lone = r#"{"aggregate_type": "a", "payload": "\ud800"}"#;
-    sql.run(&format!("SELECT pg_logical_emit_message(true, 'outbox', $t${lone}$t$)")).await;
+    // A string payload with a lone surrogate has no UTF-8 form. The relay must report it, not drop or alter it.
+    let lone_surrogate = r#"{"aggregate_type": "a", "payload": "\ud800"}"#;
+    sql.run(&format!("SELECT pg_logical_emit_message(true, 'outbox', $t${lone_surrogate}$t$)"))
+        .await;
     relay.wait_for_log(&["not a JSON object with a payload"]).await;
 }

@@ -1,4 +1,6 @@
-//! A32, an inbox: a message that comes twice is handled once, and one that was not handled is not lost.
+//! Tests the inbox, a table with which consumers deduplicate messages. A handler calls `pgoutbox.claim(consumer, id)` in
+//! its transaction, and gets true only if the message is new. A redelivered message must take effect once, and a message
+//! whose handler failed must be handled again.
 
 use std::sync::Arc;
 
@@ -16,9 +18,10 @@ on_postgres!(a32_a_copy_that_comes_after_the_cleaning_is_handled_again);
 
 const COPIES: usize = 100;
 
+/// Claims the message `m` for the consumer `billing`. The result is `t` if it is new, and `f` for a duplicate.
 const IS_NEW: &str = "SELECT pgoutbox.claim('billing', 'm')";
 
-/// All of them have the id that the relay has sent.
+/// All handlers claim the ID of one event that the relay has delivered, and the relay reports the duplicates.
 async fn a32_a_hundred_copies_at_once_take_effect_once(server: Server) {
     let database = Arc::new(Database::create(server, "a32").await);
     database.create_outbox().await;
@@ -29,19 +32,21 @@ async fn a32_a_hundred_copies_at_once_take_effect_once(server: Server) {
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "a", 1).await;
     let id = Reader::new(&topics).read_count(1)[0].header("id").unwrap().to_owned();
+
     database.sql().run("CREATE TABLE effect (id text)").await;
-    let together = Arc::new(Barrier::new(COPIES));
+    let start_barrier = Arc::new(Barrier::new(COPIES));
     let mut handlers = Vec::new();
     for _ in 0..COPIES {
         let database = Arc::clone(&database);
-        let together = Arc::clone(&together);
+        let start_barrier = Arc::clone(&start_barrier);
         let id = id.clone();
         handlers.push(tokio::spawn(async move {
             let sql = database.cluster().connect(database.name()).await;
-            together.wait().await;
+            start_barrier.wait().await;
             sql.run("BEGIN").await;
-            if sql.value(&format!("SELECT pgoutbox.claim('billing', '{id}')")).await.unwrap() == "t"
-            {
+            let claim = format!("SELECT pgoutbox.claim('billing', '{id}')");
+            let is_new = sql.value(&claim).await.unwrap() == "t";
+            if is_new {
                 sql.run(&format!("INSERT INTO effect VALUES ('{id}')")).await;
             }
             sql.run("COMMIT").await;
@@ -50,6 +55,7 @@ async fn a32_a_hundred_copies_at_once_take_effect_once(server: Server) {
     for handler in handlers {
         handler.await.unwrap();
     }
+
     assert_eq!(database.sql().value("SELECT count(*) FROM effect").await.unwrap(), "1");
     let duplicates = COPIES as u64 - 1;
     let is_counted =
@@ -58,21 +64,24 @@ async fn a32_a_hundred_copies_at_once_take_effect_once(server: Server) {
     assert_eq!(relay.metric("pgoutbox_inbox_duplicates", &[]).await, Some(duplicates as f64));
 }
 
-/// Also while a copy waits for it.
+/// A second handler waits for the first one's transaction, and gets the message when that rolls back.
 async fn a32_a_claim_goes_with_the_handler_that_fails(server: Server) {
     let (database, [first, second]) = with_inbox(server).await;
     first.run("BEGIN").await;
     assert_eq!(first.value(IS_NEW).await.unwrap(), "t");
-    let copy = tokio::spawn(async move { second.value(IS_NEW).await });
+
+    let second_claim = tokio::spawn(async move { second.value(IS_NEW).await });
+    // This counts the SQL sessions of this database that wait for another transaction.
     let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'
                    AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database())";
     wait_until("the copy to wait", async || {
         (database.sql().value(waiting).await.unwrap() == "1").then_some(())
     })
     .await;
+
     first.run("ROLLBACK").await;
-    assert_eq!(copy.await.unwrap().unwrap(), "t");
-    // What has been handled is a duplicate from now on, and no error.
+    assert_eq!(second_claim.await.unwrap().unwrap(), "t");
+    // The second claim has committed, so a further one reports a duplicate instead of failing.
     assert_eq!(first.value(IS_NEW).await.unwrap(), "f");
 }
 
@@ -86,32 +95,41 @@ async fn a32_each_consumer_handles_a_message_once(server: Server) {
     }
 }
 
-/// It goes through the whole table in many small transactions, and takes nothing else.
+/// `clean_inbox` works through the whole table in many small transactions, and deletes only the expired claims.
 async fn a32_a_copy_that_comes_after_the_cleaning_is_handled_again(server: Server) {
     let (_database, [sql, other]) = with_inbox(server).await;
+    // The claim of message `n` is `n % 30` days old, so half of the 30,000 claims are at most 14 days old.
     sql.run(
         "INSERT INTO pgoutbox.inbox SELECT 'billing', n, now() - n % 30 * interval '1 day'
          FROM generate_series(1, 30000) AS n",
     )
     .await;
-    // Somebody who handles a message meanwhile is in nobody's way.
+
+    // A handler's open transaction must not block the cleanup.
     other.run("BEGIN").await;
     assert_eq!(other.value(IS_NEW).await.unwrap(), "t");
-    let before = sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
+    let xid_before =
+        sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
     sql.run("CALL pgoutbox.clean_inbox('14 days 1 hour')").await;
-    let after = sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
-    assert!(after - before > 2, "all in one transaction");
+    let xid_after = sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
+    assert!(xid_after - xid_before > 2, "all in one transaction");
     other.run("COMMIT").await;
-    let left =
+
+    // The 15,000 recent claims and the handler's new one remain, and none of them is expired.
+    let remaining_and_expired =
         "SELECT count(*), count(*) FILTER (WHERE received_at < now() - interval '14 days 1 hour')
                 FROM pgoutbox.inbox";
-    assert_eq!(sql.rows(left).await[0], ["15001", "0"].map(|it| Some(it.to_owned())));
+    assert_eq!(
+        sql.rows(remaining_and_expired).await[0],
+        ["15001", "0"].map(|it| Some(it.to_owned()))
+    );
     for (id, is_new) in [("29", "t"), ("14", "f")] {
         let claim = format!("SELECT pgoutbox.claim('billing', '{id}')");
         assert_eq!(sql.value(&claim).await.unwrap(), is_new, "{id}");
     }
 }
 
+/// Creates a database with an inbox, and returns it with two SQL sessions.
 async fn with_inbox(server: Server) -> (Database, [Sql; 2]) {
     let database = Database::create(server, "a32").await;
     create_inbox(&["--url", &database.admin_url()]);

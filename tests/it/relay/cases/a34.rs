@@ -1,4 +1,5 @@
-//! A34, a server that is not set up for a relay: one line for each cause, with what mends it.
+//! Tests the preflight checks on a server that is not ready for a relay. The relay exits with an error and a fix if the
+//! cause needs an administrator, and waits if the cause may be temporary.
 
 use std::fs;
 use std::path::Path;
@@ -16,50 +17,55 @@ on_postgres!(
     a34_preflight_waits_for_a_standby,
 );
 
-/// A role, a grant, a publication: refused, and what the fix says lets the relay run.
+/// Each case breaks the role, a grant or the publication, and then runs the SQL that the relay prints as the fix.
 async fn a34_preflight_refuses_what_does_not_mend_itself(server: Server) {
     let database = Database::create(server, "a34").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
     let name = database.name();
-    let slots = slots(database.sql()).await;
-    for (spoilt, words) in [
+    let slots_before = slots(database.sql()).await;
+
+    // SQLSTATE 42501 is `insufficient_privilege`.
+    for (breaking_sql, words) in [
         (format!("ALTER ROLE {name} NOREPLICATION"), vec!["42501", "replication"]),
         (format!("ALTER PUBLICATION {name} DROP TABLE outbox"), vec!["outbox", name]),
         (format!("ALTER PUBLICATION {name} SET (publish = 'delete')"), vec!["inserts", name]),
         (format!("REVOKE SELECT ON outbox FROM {name}"), vec!["42501", "outbox"]),
         (format!("REVOKE UPDATE ON pgoutbox.relay FROM {name}"), vec!["42501", "pgoutbox.relay"]),
     ] {
-        database.sql().run(&spoilt).await;
+        database.sql().run(&breaking_sql).await;
+        // The relay must exit with code 1, and with an error that contains the given words.
         let refusal = Refusal::of(&settings, &[]).await.says(1, &words);
         for sql in typed(&refusal.fix) {
             database.sql().run(&sql).await;
         }
     }
+
     let _relay = Relay::streaming(&settings).await;
-    assert_eq!(self::slots(database.sql()).await, slots);
+    assert_eq!(slots(database.sql()).await, slots_before);
 }
 
-/// Another database's, another plugin's, a physical one: named, and left alone.
+/// The slot belongs to another database, uses another plugin, is physical, or is missing. No slot is created or dropped.
 async fn a34_preflight_refuses_slots_that_are_of_no_use(server: Server) {
     let database = Database::create(server, "a34").await;
-    let elsewhere = Database::create(server, "a34else").await;
+    let other_database = Database::create(server, "a34else").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
+
     let name = database.name();
     let physical = format!("{name}_physical");
-    let theirs = elsewhere.name();
-    let logical = "SELECT pg_create_logical_replication_slot";
-    elsewhere.sql().value(&format!("{logical}('{theirs}', 'pgoutput')")).await;
-    database.sql().value(&format!("{logical}('{name}_test', 'test_decoding')")).await;
+    let other_name = other_database.name();
+    let create_logical_slot = "SELECT pg_create_logical_replication_slot";
+    other_database.sql().value(&format!("{create_logical_slot}('{other_name}', 'pgoutput')")).await;
+    database.sql().value(&format!("{create_logical_slot}('{name}_test', 'test_decoding')")).await;
     let create = format!("SELECT pg_create_physical_replication_slot('{physical}')");
     database.sql().value(&create).await;
-    let slots = slots(database.sql()).await;
+    let slots_before = slots(database.sql()).await;
 
     for (slot, words) in [
-        (theirs.to_owned(), vec![theirs, "belongs to the database", name]),
+        (other_name.to_owned(), vec![other_name, "belongs to the database", name]),
         (format!("{name}_test"), vec!["`test_decoding`", "`pgoutput`"]),
         (physical.clone(), vec![&*physical, "physical"]),
         (format!("{name}_none"), vec!["does not exist"]),
@@ -68,16 +74,16 @@ async fn a34_preflight_refuses_slots_that_are_of_no_use(server: Server) {
         let refusal = Refusal::of(&settings, &[]).await.says(1, &words);
         assert!(!refusal.fix.is_empty(), "{refusal:?}");
     }
-    assert_eq!(self::slots(database.sql()).await, slots);
-    // It belongs to no database, so nobody else drops it.
+    assert_eq!(slots(database.sql()).await, slots_before);
+
+    // A physical slot belongs to no database, so the cleanup of the test's database would not drop it.
     database.sql().value(&format!("SELECT pg_drop_replication_slot('{physical}')")).await;
 }
 
-/// One server that is set up step by step: what needs an administrator is refused, what may free itself is waited
-/// for.
+/// The four cases share one private server, which allows only one slot and one walsender.
 async fn a34_preflight_of_a_servers_own_settings(server: Server) {
-    let few = [("max_replication_slots", "1"), ("max_wal_senders", "1")];
-    let postgres = PrivatePostgres::start(server, &few).await;
+    let limits = [("max_replication_slots", "1"), ("max_wal_senders", "1")];
+    let postgres = PrivatePostgres::start(server, &limits).await;
     let cluster = postgres.cluster();
     let database = Database::create_on(&cluster, "a34").await;
     database.create_outbox().await;
@@ -91,17 +97,19 @@ async fn a34_preflight_of_a_servers_own_settings(server: Server) {
     assert_eq!(slots(database.sql()).await, [database.name()]);
 }
 
-/// A temporary slot finds no place, until there is one.
+/// Occupies the only slot, and asserts that a relay that needs a temporary slot waits until it is free.
 async fn waits_for_a_slot(database: &Database) {
     let sql = database.sql();
     sql.value("SELECT pg_create_physical_replication_slot('other')").await;
     let settings =
         Settings::bare(database).with("source.postgres.publication", database.name().to_owned());
     sql.run(&format!("GRANT SELECT ON outbox TO {}", database.name())).await;
+
     let mut relay = Relay::start(&settings);
     relay.wait_for_log(&["WARN", "`max_replication_slots`", "all 1 are in use"]).await;
     assert_eq!(relay.state().await.as_deref(), Some("starting"));
     assert_eq!(slots(sql).await, ["other"]);
+
     sql.value("SELECT pg_drop_replication_slot('other')").await;
     relay.wait_state("streaming").await;
     assert!(relay.terminate().await.success());
@@ -109,12 +117,12 @@ async fn waits_for_a_slot(database: &Database) {
         .await;
 }
 
-/// Somebody else has the only walsender, for a while.
+/// Occupies the only walsender, and asserts that the relay waits until it is free.
 async fn waits_for_a_walsender(cluster: &Cluster, settings: &Settings) {
-    let mut other = postgres_client("psql");
-    other.args(["-X", &format!("{}?replication=true", cluster.url("postgres"))]);
-    // It waits for what to do until its input ends.
-    let mut other = Process::new(other.stdin(Stdio::piped()).spawn().unwrap());
+    let mut psql = postgres_client("psql");
+    psql.args(["-X", &format!("{}?replication=true", cluster.url("postgres"))]);
+    // psql stays connected while its standard input is open.
+    let mut psql = Process::new(psql.stdin(Stdio::piped()).spawn().unwrap());
     let sql = cluster.connect("postgres").await;
     let senders = "SELECT count(*) FROM pg_stat_replication";
     wait_until("its walsender", async || {
@@ -124,45 +132,50 @@ async fn waits_for_a_walsender(cluster: &Cluster, settings: &Settings) {
 
     let mut relay = Relay::start(settings);
     relay.wait_for_log(&["WARN", "`max_wal_senders`", "all 1 are in use"]).await;
-    assert_eq!(other.ended(), None);
-    other.kill();
+    assert_eq!(psql.ended(), None);
+    psql.kill();
     relay.wait_state("streaming").await;
     assert!(relay.terminate().await.success());
 }
 
-/// `pg_hba.conf` has no line for the role.
-async fn is_let_in(database: &Database, data: &Path, settings: &Settings) {
-    let file = data.join("pg_hba.conf");
-    let before = fs::read_to_string(&file).unwrap();
+/// Asserts that the relay exits with SQLSTATE 28000 and a fix if `pg_hba.conf` has no entry for its role.
+async fn is_let_in(database: &Database, data_directory: &Path, settings: &Settings) {
+    let file = data_directory.join("pg_hba.conf");
+    let original_rules = fs::read_to_string(&file).unwrap();
     fs::write(&file, "host all postgres 127.0.0.1/32 scram-sha-256\n").unwrap();
     database.sql().run("SELECT pg_reload_conf()").await;
+
     let words = ["28000", "pg_hba.conf"];
     let refusal = Refusal::of(settings, &[]).await.says(1, &words);
     for part in ["pg_hba.conf", database.name(), "pg_reload_conf"] {
         assert!(refusal.fix.contains(part), "{refusal:?}");
     }
-    fs::write(&file, before).unwrap();
+
+    fs::write(&file, original_rules).unwrap();
     database.sql().run("SELECT pg_reload_conf()").await;
 }
 
-/// A relay that counts as a synchronous standby would stop every commit while its broker is away.
+/// Asserts that the relay refuses to start while `synchronous_standby_names` matches it. As a synchronous standby, it
+/// would block every commit while its broker is unavailable.
 async fn is_no_synchronous_standby(database: &Database, settings: &Settings) {
-    let shows = "SHOW synchronous_standby_names";
+    let show_setting = "SHOW synchronous_standby_names";
     let sql = database.sql();
     sql.set("synchronous_standby_names", "*").await;
-    wait_until("the setting", async || (sql.value(shows).await? == "*").then_some(())).await;
+    wait_until("the setting", async || (sql.value(show_setting).await? == "*").then_some(())).await;
     let words = ["`synchronous_standby_names`", "`*`", "pgoutbox:orders"];
     let refusal = Refusal::of(settings, &[]).await.says(1, &words);
     assert!(refusal.fix.contains("ALTER SYSTEM SET synchronous_standby_names"), "{refusal:?}");
+
     sql.run("ALTER SYSTEM RESET synchronous_standby_names").await;
     sql.run("SELECT pg_reload_conf()").await;
-    wait_until("the setting", async || sql.value(shows).await?.is_empty().then_some(())).await;
+    wait_until("the setting", async || sql.value(show_setting).await?.is_empty().then_some(()))
+        .await;
     let mut relay = Relay::streaming(settings).await;
     assert!(relay.terminate().await.success());
 }
 
-/// In recovery: one line, whatever else there would be to say. The relay waits, since after a failover the
-/// address may be there before the promotion, and is there within a moment of it.
+/// The relay waits for a server in recovery instead of exiting, because after a failover the address may point to the
+/// new primary before it is promoted.
 async fn a34_preflight_waits_for_a_standby(server: Server) {
     let primary = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&primary.cluster(), "a34").await;
@@ -174,16 +187,19 @@ async fn a34_preflight_waits_for_a_standby(server: Server) {
     let standby = primary.start_standby(&[]).await;
     let port = standby.cluster().port();
     let settings = settings.with("source.postgres.url", database.relay_url_at(port));
+
     let mut relay = Relay::start(&settings);
     relay.wait_for_log(&["WARN", "is a standby"]).await;
     assert_eq!(relay.state().await.as_deref(), Some("starting"));
     let on_standby = standby.cluster().connect(name).await;
-    assert_eq!(slots(&on_standby).await, [""; 0]);
+    assert_eq!(slots(&on_standby).await, Vec::<String>::new());
+
     standby.promote().await;
     relay.wait_state("streaming").await;
 }
 
-/// Names of the slots of this database, and of those of none that are not another test's.
+/// Returns the names of this database's slots and of the physical slots, except those of other tests. A test's slots
+/// start with the name of its database, which starts with `it_`.
 async fn slots(sql: &Sql) -> Vec<String> {
     let query = "SELECT slot_name FROM pg_replication_slots
                  WHERE database = current_database()

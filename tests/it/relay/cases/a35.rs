@@ -1,4 +1,4 @@
-//! A35, logical messages that are no events: heartbeats, and what other programs write to the WAL.
+//! Tests that heartbeats and other programs' logical messages produce no events, hide no events, and retain no WAL.
 
 use serde_json::json;
 
@@ -6,15 +6,15 @@ use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, sized, 
 
 on_each_postgres!(a35_messages_of_others_are_no_events_and_hide_none, a35_heartbeats_keep_no_wal);
 
-/// The last thing before each restart is a message that is in no transaction.
+/// The last thing written before each restart is a non-transactional message, which must not cause a loss or a duplicate.
 async fn a35_messages_of_others_are_no_events_and_hide_none(server: Server) {
-    // With messages of our own, the server sends all others too.
+    // If any prefix is configured, the server sends all logical messages, whatever their prefix.
     for messages in [json!([]), json!([{"prefix": "outbox"}])] {
         let database = Database::create(server, "a35").await;
         database.create_outbox().await;
         let settings = Settings::stdout(&database).with("source.postgres.messages", messages);
         Relay::init(&settings, &database.admin_url());
-        let write = async |n| {
+        let write_event_among_messages = async |n| {
             beat(&database).await;
             let sql = database.sql();
             sql.run("BEGIN; SELECT pg_logical_emit_message(false, 'app', 'rolled back')").await;
@@ -22,23 +22,29 @@ async fn a35_messages_of_others_are_no_events_and_hide_none(server: Server) {
             database.insert("order", "a", n).await;
             sql.run("SELECT pg_logical_emit_message(false, 'hb', 'last')").await;
         };
-        for n in 1..=3 {
+
+        // Each round writes an even-numbered event while the relay runs, and the next odd one while it is stopped.
+        // From the second round on, the relay therefore also prints the previous round's odd event.
+        for round in 1..=3 {
+            let live_event = round * 2;
             let mut relay = Relay::streaming(&settings).await;
-            write(n * 2).await;
-            relay.wait_printed(if n == 1 { 1 } else { 2 }).await;
+            write_event_among_messages(live_event).await;
+            relay.wait_printed(if round == 1 { 1 } else { 2 }).await;
             database.wait_confirmed(database.wal_end().await).await;
             assert!(relay.terminate().await.success());
+
             let printed = relay.printed();
             let payloads: Vec<_> = printed.iter().map(|event| event["payload"].clone()).collect();
-            let since = if n == 1 { n * 2 } else { n * 2 - 1 };
-            let expected: Vec<_> = (since..=n * 2).map(|n| format!("{{\"n\": {n}}}")).collect();
+            let first_event = if round == 1 { live_event } else { live_event - 1 };
+            let expected: Vec<_> =
+                (first_event..=live_event).map(|n| format!("{{\"n\": {n}}}")).collect();
             assert_eq!(payloads, expected);
-            write(n * 2 + 1).await;
+            write_event_among_messages(live_event + 1).await;
         }
     }
 }
 
-/// Nothing else happens on the server.
+/// The slot must advance although heartbeats are the only writes on the server.
 async fn a35_heartbeats_keep_no_wal(server: Server) {
     let limits = [("min_wal_size", "32MB"), ("max_wal_size", "48MB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
@@ -47,21 +53,25 @@ async fn a35_heartbeats_keep_no_wal(server: Server) {
     let settings = Settings::stdout(&database).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
-    // In a soak that takes ten minutes; each beat has a file of the WAL to itself.
+
+    // Each round uses up one 16 MiB WAL segment, and waits for one status update. A soak run takes ten minutes.
     for _ in 0..sized(12, 600) {
         beat(&database).await;
         database.sql().value("SELECT pg_switch_wal()").await;
         database.over_replies(1, async |_| ()).await;
     }
+
     wait_until("the WAL to be removed", async || {
         beat(&database).await;
         database.sql().run("CHECKPOINT").await;
+        // The limit is `max_wal_size` plus two segments.
         let is_small = "SELECT sum(size) <= 80 * 1024 * 1024 FROM pg_ls_waldir()";
         (database.sql().value(is_small).await.as_deref() == Some("t")).then_some(())
     })
     .await;
 }
 
+/// Writes one non-transactional and one transactional logical message.
 async fn beat(database: &Database) {
     for is_transactional in [false, true] {
         let beat = format!("SELECT pg_logical_emit_message({is_transactional}, 'hb', 'x')");

@@ -1,4 +1,5 @@
-//! The cases that RabbitMQ has, or has as well: what they begin with.
+//! The submodules test known failure modes of outbox relays against RabbitMQ. This module has their shared fixture and
+//! assertions.
 
 mod a03;
 mod a04;
@@ -18,10 +19,10 @@ use crate::support::{
     Database, EXCHANGE, Message, QueueKind, Rabbit, RabbitVersion, Relay, Settings,
 };
 
-/// What the relays of the cases may use, with default settings.
+/// The peak memory that a relay with default settings must stay below.
 const MEMORY: u64 = 64 * 1024 * 1024;
 
-/// A table, a virtual host, and a relay's settings.
+/// An initialized outbox, a RabbitMQ virtual host, and the settings of a relay between them.
 struct Scene {
     settings: Settings,
     database: Database,
@@ -29,30 +30,31 @@ struct Scene {
 }
 
 impl Scene {
-    /// With the exchange [`EXCHANGE`] and the queue `order`, and settings that `change` the usual ones.
+    /// Creates the outbox, and a queue `order` that is bound to [`EXCHANGE`] with the routing key `order`.
     async fn new(
         rabbit: Rabbit,
         version: RabbitVersion,
-        kind: QueueKind,
-        change: impl FnOnce(Settings) -> Settings,
+        queue_kind: QueueKind,
+        adjust_settings: impl FnOnce(Settings) -> Settings,
     ) -> Self {
         let database = Database::create(version.postgres(), "rabbit").await;
         database.create_outbox().await;
         rabbit.create_exchange(EXCHANGE, "direct", json!({}));
-        rabbit.create_queue("order", kind, json!({}));
+        rabbit.create_queue("order", queue_kind, json!({}));
         rabbit.bind(EXCHANGE, "order", "order");
-        let settings = change(Settings::rabbit(&database, &rabbit));
+        let settings = adjust_settings(Settings::rabbit(&database, &rabbit));
         Relay::init(&settings, &database.admin_url());
+        // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
         database.create_witness().await;
         Self { settings, database, rabbit }
     }
 
-    /// One transaction with rows of these numbers, of 100 keys and about `size` bytes.
-    async fn write(&self, numbers: RangeInclusive<usize>, size: usize) {
+    /// Commits one transaction with an event for each of `numbers`. An event's key is its number modulo 100.
+    async fn write(&self, numbers: RangeInclusive<usize>, padding_bytes: usize) {
         let (first, last) = numbers.into_inner();
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             SELECT 'order', i % 100, 'created', jsonb_build_object('n', i, 'p', repeat('x', {size}))
+             SELECT 'order', i % 100, 'created', jsonb_build_object('n', i, 'p', repeat('x', {padding_bytes}))
              FROM generate_series({first}, {last}) i"
         );
         self.database.sql().run(&insert).await;
@@ -64,21 +66,25 @@ impl Scene {
     }
 }
 
-/// First copies, in the order of their queue.
+/// Returns the first message with each ID, in queue order.
 fn first_copies(messages: &[Message]) -> Vec<&Message> {
     let mut seen = HashSet::new();
     messages.iter().filter(|message| seen.insert(message.id())).collect()
 }
 
-/// So many first copies have come, and the numbers of a key go up in them.
-fn assert_in_order(messages: &[Message], rows: usize) {
-    let mut last = HashMap::new();
-    let copies = first_copies(messages);
-    assert_eq!(copies.len(), rows);
-    for message in copies {
+/// Asserts that there are `event_count` distinct messages, and that the event numbers of each key increase.
+fn assert_in_order(messages: &[Message], event_count: usize) {
+    let mut last_number_by_key = HashMap::new();
+    let distinct = first_copies(messages);
+    assert_eq!(distinct.len(), event_count);
+    for message in distinct {
         let body: Value = serde_json::from_slice(&message.body).unwrap();
         let number = body["n"].as_u64().unwrap();
-        let before = last.insert(number % 100, number);
-        assert!(before < Some(number), "{number} came after {before:?}");
+        let key = number % 100;
+        let previous = last_number_by_key.insert(key, number);
+        assert!(
+            previous.is_none_or(|previous| previous < number),
+            "{number} came after {previous:?}"
+        );
     }
 }

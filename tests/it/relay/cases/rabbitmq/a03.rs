@@ -1,4 +1,4 @@
-//! A03, duplicates after a crash: `kill -9` of the relay again and again under load.
+//! Tests the delivery to RabbitMQ by a relay that is repeatedly killed with SIGKILL under load.
 
 use std::collections::HashSet;
 
@@ -15,13 +15,12 @@ fn kills() -> usize {
     sized(8, 20)
 }
 
-/// Most unsettled events of the relay: what a crash may send twice. More than is written between two
-/// status updates, since what was settled after the last one is sent again as well.
+/// The size of the relay's window, which bounds the duplicates after a crash. It exceeds the number of events written
+/// between two status updates, because the events settled since the last update are redelivered too.
 const WINDOW: usize = 1000;
 
-/// Kills under load lose nothing and reorder nothing in a classic queue, a quorum queue and a
-/// stream; what is sent again is the same to the byte and bounded by the window; and whatever was
-/// confirmed by the time of a kill is there.
+/// The events go to a classic queue, a quorum queue and a stream. Duplicates must be identical to their originals and
+/// bounded by the window, and every event that was confirmed before a kill must be in its queue.
 async fn a03_crash_dup_over_rabbitmq(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "a03");
     rabbit.create_mixed_layout();
@@ -30,6 +29,7 @@ async fn a03_crash_dup_over_rabbitmq(version: RabbitVersion) {
     let settings =
         Settings::rabbit(&database, &rabbit).with("source.postgres.window.events", WINDOW);
     Relay::init(&settings, &database.admin_url());
+    // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
     database.create_witness().await;
 
     let workload = Workload::endless();
@@ -37,45 +37,53 @@ async fn a03_crash_dup_over_rabbitmq(version: RabbitVersion) {
     let mut reader = RabbitReader::new(&rabbit, Rabbit::layout()).await;
     for kill in 1..=kills() {
         let mut relay = Relay::start(&settings);
-        // Sometimes while it still starts, sometimes long after.
+        // The random count makes some kills hit the startup, and others a relay that is streaming.
         let more = rand::rng().random_range(0..300);
         reader.read_count(reader.messages().len() + more).await;
         if kill == kills() {
-            // What is left to send twice is bounded once the relay has caught up.
+            // The bound on duplicates holds only for a relay that has caught up.
             let end = database.wal_end().await;
             database.wait_confirmed(end).await;
         }
         relay.kill();
         read_what_is_confirmed(&database, &mut reader).await;
     }
-    let before = reader.read_to_end().await.len();
+    let count_before_restart = reader.read_to_end().await.len();
     let history = load.stop().await;
 
     let _relay = Relay::streaming(&settings).await;
     let messages = read_queues(&history, &mut reader).await;
     judge_queues(&history, messages).assert_clean();
-    let again = sent_again(messages, before);
-    let bound = WINDOW + 3 * workload.rows.end();
-    assert!(again <= bound, "{again} messages were sent again, more than {bound}");
-    assert!(before > bound, "{before} messages before the last kill are too few to tell");
+
+    let duplicates = sent_again(messages, count_before_restart);
+    // Only whole transactions are confirmed, so allow one more, with the rows of up to three aggregates.
+    let max_rows_per_aggregate = workload.rows.end();
+    let bound = WINDOW + 3 * max_rows_per_aggregate;
+    assert!(duplicates <= bound, "{duplicates} messages were sent again, more than {bound}");
+    assert!(
+        count_before_restart > bound,
+        "{count_before_restart} messages before the last kill are too few to tell"
+    );
 }
 
-/// How many messages from an index on are copies of earlier ones.
+/// Counts the messages from index `from` on that duplicate a message before that index.
 fn sent_again(messages: &[Message], from: usize) -> usize {
     let earlier: HashSet<_> = messages[..from].iter().map(Message::id).collect();
     messages[from..].iter().filter(|message| earlier.contains(&message.id())).count()
 }
 
-/// While no relay runs, nothing comes that was not there: all that is confirmed must be.
+/// Reads until every confirmed event has been seen. No relay may be running, so that an event that was confirmed before
+/// its delivery makes the read time out.
 async fn read_what_is_confirmed(database: &Database, reader: &mut RabbitReader) {
     let confirmed = database.confirmed().await.unwrap();
     let ends = database.event_ends().await;
     let mut missing: HashSet<String> =
         ends.into_iter().filter(|(_, end)| *end <= confirmed).map(|(id, _)| id).collect();
-    let what = format!("{} events up to {confirmed}, which was confirmed", missing.len());
+
+    let description = format!("{} events up to {confirmed}, which was confirmed", missing.len());
     let mut seen = 0;
     reader
-        .read_until(&what, |messages| {
+        .read_until(&description, |messages| {
             for id in messages[seen..].iter().filter_map(Message::id) {
                 missing.remove(id);
             }

@@ -1,4 +1,4 @@
-//! A04, confirmed before it was acknowledged: a queue refuses everything, since it is full.
+//! Tests that the relay confirms nothing to PostgreSQL while a full RabbitMQ queue rejects its events.
 
 use serde_json::json;
 
@@ -9,33 +9,35 @@ on_rabbitmq!(a04_confirm_before_ack_over_rabbitmq);
 
 const ROWS: u32 = 20;
 
-/// While the queue is full nothing is confirmed and the reason is told; once it is not, everything
-/// flows in order.
+/// The relay reports the cause while the queue is full, and afterwards delivers every event in order.
 async fn a04_confirm_before_ack_over_rabbitmq(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "a04");
-    let scene = Scene::new(rabbit, version, QueueKind::Classic, |settings| {
-        // So that status updates come often.
+    let fixture = Scene::new(rabbit, version, QueueKind::Classic, |settings| {
+        // A short timeout makes status updates frequent.
         settings.halting().with("source.postgres.wal_sender_timeout", "2s")
     })
     .await;
-    let Scene { database, rabbit, .. } = &scene;
-    let full = json!({"max-length": 0, "overflow": "reject-publish"});
-    rabbit.set_policy("full", "order", full);
-    let mut relay = Relay::streaming(&scene.settings).await;
+    let Scene { database, rabbit, .. } = &fixture;
+
+    let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
+    rabbit.set_policy("full", "order", reject_all);
+    let mut relay = Relay::streaming(&fixture.settings).await;
     for n in 0..ROWS {
         database.insert("order", "a", n).await;
     }
     let ends = database.commit_ends().await;
+
     relay.wait_for_log(&["rejected", EXCHANGE, "routing key order"]).await;
     relay.wait_state("blocked").await;
-    let (ready, reason) = relay.get("/readyz").await.unwrap();
-    assert_eq!(ready, 503);
+    let (http_status, reason) = relay.get("/readyz").await.unwrap();
+    assert_eq!(http_status, 503);
     let status = relay.status().await.unwrap();
     for text in [&reason, status["reason"].as_str().unwrap()] {
         for word in [&format!("exchange `{EXCHANGE}`"), "routing key `order`", "nack"] {
             assert!(text.contains(word), "{word} is not in: {text}");
         }
     }
+
     database
         .over_replies(3, async |_| {
             let confirmed = database.confirmed().await.unwrap();

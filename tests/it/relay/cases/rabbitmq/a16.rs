@@ -1,5 +1,5 @@
-//! A16, a missing exchange: the broker closes the channel over it; its event is named and waits, its
-//! neighbours are sent again and arrive.
+//! Tests an event whose exchange does not exist, which makes RabbitMQ close the channel with error 404. The relay
+//! reports and holds that event, and retries the other events of the channel.
 
 use serde_json::json;
 
@@ -10,8 +10,8 @@ quick!(a16_exchange_missing_404);
 
 async fn a16_exchange_missing_404(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "a16");
-    let scene = Scene::new(rabbit, version, QueueKind::Quorum, |settings| {
-        // `order` goes to the exchange of the layout, what is `gone` to one that is not there.
+    let fixture = Scene::new(rabbit, version, QueueKind::Quorum, |settings| {
+        // Orders go to the fixture's exchange. The aggregate type `gone` names an exchange that does not exist.
         settings.with(
             "routes",
             json!([
@@ -21,11 +21,12 @@ async fn a16_exchange_missing_404(version: RabbitVersion) {
         ).halting()
     })
     .await;
-    let database = &scene.database;
-    let mut relay = Relay::streaming(&scene.settings).await;
+    let database = &fixture.database;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+
     for n in 1..=6u32 {
-        let kind = if n == 4 { "gone" } else { "order" };
-        database.insert(kind, &n.to_string(), n).await;
+        let aggregate_type = if n == 4 { "gone" } else { "order" };
+        database.insert(aggregate_type, &n.to_string(), n).await;
     }
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap();
@@ -37,18 +38,20 @@ async fn a16_exchange_missing_404(version: RabbitVersion) {
     assert!(status["fix"].as_str().unwrap().contains("declare exchange --name=gone"), "{status}");
     assert_eq!(relay.get("/livez").await.unwrap().0, 200);
 
-    let mut reader = RabbitReader::new(&scene.rabbit, &["order"]).await;
+    // The five other events arrive, but the fourth transaction stays unconfirmed.
+    let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
     reader.read_until("its neighbours", |read| first_copies(read).len() >= 5).await;
     let end = database.commit_ends().await[3];
     assert!(database.confirmed().await.unwrap() < end);
 
-    scene.rabbit.create_exchange("gone", "direct", json!({}));
-    scene.rabbit.bind("gone", "order", "order");
+    // Once the exchange exists, the relay delivers the held event without a restart.
+    fixture.rabbit.create_exchange("gone", "direct", json!({}));
+    fixture.rabbit.bind("gone", "order", "order");
     relay.wait_state("streaming").await;
     let end = database.wal_end().await;
     database.wait_confirmed(end).await;
     let messages = reader.read_to_end().await;
-    let mut numbers: Vec<_> = first_copies(messages).iter().map(|it| it.text()).collect();
-    numbers.sort_unstable();
-    assert_eq!(numbers, (1..=6).map(|n| format!("{{\"n\": {n}}}")).collect::<Vec<_>>());
+    let mut payloads: Vec<_> = first_copies(messages).iter().map(|it| it.text()).collect();
+    payloads.sort_unstable();
+    assert_eq!(payloads, (1..=6).map(|n| format!("{{\"n\": {n}}}")).collect::<Vec<_>>());
 }

@@ -1,9 +1,9 @@
-//! A17, a huge transaction to RabbitMQ: read as it comes, never held as a whole, and confirmed when
-//! the last of its rows is; a relay killed in the middle of it begins it again.
+//! Tests that a huge transaction is delivered to RabbitMQ in bounded memory, and is confirmed only after its last row.
+//! If the relay is killed halfway, the next one reads the transaction again.
 //!
-//! 32,000 rows here, twice the window; with `PGOUTBOX_SOAK` set, a million. Half of them
-//! are inserted, half are copied, which the WAL has as multi-inserts; and all the time another
-//! session commits one row at a time.
+//! The transaction has 32,000 rows, or a million with `PGOUTBOX_SOAK` set, so that it exceeds the window. Half of them come
+//! from `INSERT`, and half from `COPY`, which writes multi-insert WAL records. Meanwhile, another SQL session keeps
+//! committing single `payment` events.
 
 use serde_json::json;
 
@@ -15,35 +15,39 @@ use crate::support::{
 
 on_rabbitmq!(a17_million_row_tx_over_rabbitmq);
 
-/// Messages of one look.
+/// How many messages to read between two checks of the confirmed position.
 const LOOK: usize = 2000;
 
 async fn a17_million_row_tx_over_rabbitmq(version: RabbitVersion) {
     let rows = sized(32_000, 1_000_000);
     let rabbit = Rabbit::create(version, "a17");
-    let scene = Scene::new(rabbit, version, QueueKind::Quorum, |settings| {
+    let fixture = Scene::new(rabbit, version, QueueKind::Quorum, |settings| {
         settings.with("source.postgres.wal_sender_timeout", "2s")
     })
     .await;
-    let Scene { database, rabbit, settings } = &scene;
+    let Scene { database, rabbit, settings } = &fixture;
     rabbit.create_queue("payment", QueueKind::Classic, json!({}));
     rabbit.bind(EXCHANGE, "payment", "payment");
-    let mut others = Others::start(database.connect().await);
+    let mut background_writer = Others::start(database.connect().await);
+
     let half = rows as u64 / 2;
     let first = inserted(1..=half);
     let second = copied(half + 1..=2 * half);
-    // Nothing takes the last row until the first relay is dead: however fast that is, it stays in the middle.
+    // The last row has no queue until the first relay is killed, so that relay cannot finish the transaction.
     let last = "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('late', 'a', 'x')";
-    let end = database.transaction(&format!("{first}; {second}; {last}")).await;
+    let transaction_end = database.transaction(&format!("{first}; {second}; {last}")).await;
 
     let mut relay = Relay::streaming(settings).await;
-    let connection = database.walsender().await.unwrap().pid;
+    let walsender_pid = database.walsender().await.unwrap().pid;
     let mut reader = RabbitReader::new(rabbit, &["order"]).await;
     while reader.messages().len() < rows / 2 {
         reader.read_count(reader.messages().len() + LOOK).await;
         let confirmed = database.confirmed().await.unwrap();
-        assert!(confirmed < end, "{confirmed} was confirmed in the middle, the end is {end}");
-        assert_eq!(database.walsender().await.unwrap().pid, connection);
+        assert!(
+            confirmed < transaction_end,
+            "{confirmed} was confirmed in the middle, the end is {transaction_end}"
+        );
+        assert_eq!(database.walsender().await.unwrap().pid, walsender_pid);
     }
     Scene::within_bounds(&relay);
     relay.kill();
@@ -51,23 +55,25 @@ async fn a17_million_row_tx_over_rabbitmq(version: RabbitVersion) {
     rabbit.bind(EXCHANGE, "late", "late");
 
     let mut relay = Relay::streaming(settings).await;
-    let connection = database.walsender().await.unwrap().pid;
+    let walsender_pid = database.walsender().await.unwrap().pid;
     wait_until("the end to be confirmed", async || {
+        // Consume the messages that have arrived, without waiting for more.
         reader.read_until("what has come", |_| true).await;
-        assert_eq!(database.walsender().await.unwrap().pid, connection);
-        (database.confirmed().await.unwrap() >= end).then_some(())
+        assert_eq!(database.walsender().await.unwrap().pid, walsender_pid);
+        (database.confirmed().await.unwrap() >= transaction_end).then_some(())
     })
     .await;
     assert_in_order(reader.read_to_end().await, rows);
 
-    let others = others.stop().await;
-    let last = database.wal_end().await;
-    database.wait_confirmed(last).await;
+    // The small transactions have arrived in order too.
+    let payments_written = background_writer.stop().await;
+    let wal_end = database.wal_end().await;
+    database.wait_confirmed(wal_end).await;
     let mut reader = RabbitReader::new(rabbit, &["payment"]).await;
     let messages = reader.read_to_end().await;
     let texts: Vec<&str> = first_copies(messages).into_iter().map(Message::text).collect();
-    assert_eq!(texts, (0..others).map(|n| format!("{{\"n\": {n}}}")).collect::<Vec<_>>());
-    assert_eq!(database.walsender().await.unwrap().pid, connection);
+    assert_eq!(texts, (0..payments_written).map(|n| format!("{{\"n\": {n}}}")).collect::<Vec<_>>());
+    assert_eq!(database.walsender().await.unwrap().pid, walsender_pid);
     Scene::within_bounds(&relay);
     assert!(relay.terminate().await.success());
 }

@@ -1,26 +1,29 @@
-//! A24, a broker short of memory blocks its publishers: told within seconds, waited for with the
-//! replication connection alive, and nothing sent twice.
+//! Tests a RabbitMQ memory alarm, which blocks all publishers. The relay reports the alarm, waits with its replication
+//! connection open, and sends no duplicates afterwards.
 
 use super::{Scene, first_copies};
 use crate::support::{PrivateRabbit, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay, sized};
 
 on_rabbitmq!(a24_connection_blocked);
 
+const PADDING_BYTES: usize = 10;
+
 async fn a24_connection_blocked(version: RabbitVersion) {
     let broker = PrivateRabbit::lent(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "a24");
-    let scene = Scene::new(rabbit, version, QueueKind::Classic, |settings| {
+    let fixture = Scene::new(rabbit, version, QueueKind::Classic, |settings| {
         settings
             .with("source.postgres.wal_sender_timeout", "2s")
             .with("sinks.tasks.rabbitmq.heartbeat", "2s")
             .with("grace_period", "2s")
     })
     .await;
-    let database = &scene.database;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let before = database.walsender().await.unwrap().pid;
+    let database = &fixture.database;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let walsender_pid = database.walsender().await.unwrap().pid;
+
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
-    scene.write(1..=100, 10).await;
+    fixture.write(1..=100, PADDING_BYTES).await;
     let end = database.commit_ends().await[0];
     relay.wait_state("blocked").await;
     let status = relay.status().await.unwrap();
@@ -32,32 +35,34 @@ async fn a24_connection_blocked(version: RabbitVersion) {
     assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
     let blocked = relay.metric("pgoutbox_sink_blocked", &[r#"sink="tasks""#]).await;
     assert_eq!(blocked, Some(1.0));
+
     database
-        // Three timeouts, in a soak twelve: four status updates go out in one.
+        // The relay sends four status updates per `wal_sender_timeout`, so this spans three timeouts, or twelve in a soak run.
         .over_replies(sized(12, 48), async |walsender| {
-            assert_eq!(walsender.pid, before, "the replication connection was lost");
+            assert_eq!(walsender.pid, walsender_pid, "the replication connection was lost");
             assert!(database.confirmed().await.unwrap() < end);
         })
         .await;
 
+    // Once the alarm is cleared, each event arrives exactly once.
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
     relay.wait_state("streaming").await;
     database.wait_confirmed(end).await;
-    let mut reader = RabbitReader::new(&scene.rabbit, &["order"]).await;
+    let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
     let messages = reader.read_to_end().await;
     assert_eq!((messages.len(), first_copies(messages).len()), (100, 100));
     let reconnects = relay.counter("pgoutbox_reconnects_total", &[]).await;
     assert_eq!(reconnects, 0.0, "a connection was lost");
 
-    // A stop while the broker blocks keeps to its time, and what was not sent is sent by the next relay.
+    // A blocked relay still stops when asked to, and the next relay delivers the remaining events.
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
-    scene.write(101..=200, 10).await;
+    fixture.write(101..=200, PADDING_BYTES).await;
     relay.wait_state("blocked").await;
     assert!(relay.terminate().await.success());
     let end = database.commit_ends().await[1];
     assert!(database.confirmed().await.unwrap() < end);
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
-    let _relay = Relay::streaming(&scene.settings).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
     database.wait_confirmed(end).await;
     assert_eq!(first_copies(reader.read_to_end().await).len(), 200);
 }
