@@ -1,4 +1,8 @@
-//! The catch-up after an outage: the slot advances, a resend waits, and the diagnosis follows the recovery.
+//! Tests the catch-up, in which a relay delivers the parked events and the WAL backlog of a sink outage. The slot must
+//! advance meanwhile, a resend must wait for the parked events, and the status must stop reporting an outage.
+//!
+//! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys, followed by unrelated WAL.
+//! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
 
 use pgoutbox::lsn::Lsn;
 use serde_json::{Value, json};
@@ -16,43 +20,44 @@ const BACKLOG_TRANSACTIONS: usize = 40;
 const TRANSACTION_EVENTS: usize = 100;
 const BACKLOG_EVENTS: usize = BACKLOG_TRANSACTIONS * TRANSACTION_EVENTS;
 
-/// A relay's configuration and servers, with a budget that any outage of these tests exceeds.
-async fn scene(sink: OutageSink) -> OutageScene {
+/// Creates the servers and the settings, with a WAL budget so small that every outage here makes the relay park events.
+async fn create_fixture(sink: OutageSink) -> OutageScene {
     let source = json!({"wal_budget": "1MiB", "window": {"events": WINDOW_EVENTS}});
-    let mut scene = OutageScene::new(Server::Newest, sink, source).await;
-    scene.settings = scene.settings.with_short_waits().with("monitor.interval", "300ms");
-    scene
+    let mut fixture = OutageScene::new(Server::Newest, sink, source).await;
+    fixture.settings = fixture.settings.with_short_waits().with("monitor.interval", "300ms");
+    fixture
 }
 
-/// Settings under which the backlog takes 40 s, so that a test can act in the middle of it.
-fn slowed(scene: &OutageScene) -> Settings {
-    scene.settings.clone().with("max_rate", 100).with("parking.max_events", MAX_PARKED_EVENTS)
+/// Returns settings under which the backlog takes 40 s, so that a test can act in the middle of it.
+fn slowed(fixture: &OutageScene) -> Settings {
+    fixture.settings.clone().with("max_rate", 100).with("parking.max_events", MAX_PARKED_EVENTS)
 }
 
 /// Stops the sink, and writes a backlog. The relay parks only about 400 of its events, because parking may take at most a tenth
 /// of the WAL written during the outage. Returns the position after the first 900, which is more than a window past those.
-async fn park_start_of_backlog(scene: &mut OutageScene, relay: &mut Relay) -> Lsn {
-    scene.sink.stop().await;
+async fn park_start_of_backlog(fixture: &mut OutageScene, relay: &mut Relay) -> Lsn {
+    fixture.sink.stop().await;
     let mut transaction_ends = Vec::new();
     for _ in 0..BACKLOG_TRANSACTIONS {
-        scene.write(TRANSACTION_EVENTS as u64, 50, 0).await;
-        transaction_ends.push(scene.database.wal_end().await);
+        fixture.write(TRANSACTION_EVENTS as u64, 50, 0).await;
+        transaction_ends.push(fixture.database.wal_end().await);
     }
     // Parking begins only once that limit allows a whole window, so add unrelated WAL.
-    scene.write(0, 1, 2 * MIB).await;
+    fixture.write(0, 1, 2 * MIB).await;
     let has_reached_cap = |status: &Value| {
-        status["wal_budget"]["state"] == "capped" && status["parked"]["events"].as_u64() > Some(0)
+        let parked_events = status["parked"]["events"].as_u64().unwrap_or(0);
+        status["wal_budget"]["state"] == "capped" && parked_events > 0
     };
     relay.wait_status("some events to be parked", has_reached_cap).await;
     transaction_ends[900 / TRANSACTION_EVENTS - 1]
 }
 
 /// Stops the sink, and writes events with enough unrelated WAL for the relay to park all of them.
-async fn park_events(scene: &mut OutageScene, events: u64) {
-    scene.sink.stop().await;
-    scene.write(events, 5, 24 * MIB).await;
+async fn park_events(fixture: &mut OutageScene, events: u64) {
+    fixture.sink.stop().await;
+    fixture.write(events, 5, 24 * MIB).await;
     wait_while_moving("every event to be parked", async || {
-        let parked = scene.parked().await;
+        let parked = fixture.parked().await;
         if parked == events { Ok(()) } else { Err(parked) }
     })
     .await;
@@ -63,10 +68,11 @@ async fn delivered(relay: &Relay) -> usize {
 }
 
 /// Waits for the slot to reach `position`, and asserts that the relay is still far from the end of the backlog by then.
-async fn assert_confirmed_within_backlog(scene: &OutageScene, relay: &Relay, position: Lsn) {
-    scene.database.wait_confirmed(position).await;
+async fn assert_confirmed_within_backlog(fixture: &OutageScene, relay: &Relay, position: Lsn) {
+    fixture.database.wait_confirmed(position).await;
     let delivered = delivered(relay).await;
-    // The relay reads ahead of its deliveries, and reading the whole backlog would release the slot too.
+    // The relay reads ahead of its deliveries, and reading the whole backlog would release the slot too. The margin
+    // covers the events that may be read but undelivered: the parked ones and a few windows.
     let unread_margin = MAX_PARKED_EVENTS + 3 * WINDOW_EVENTS;
     assert!(
         delivered < BACKLOG_EVENTS - unread_margin,
@@ -76,16 +82,16 @@ async fn assert_confirmed_within_backlog(scene: &OutageScene, relay: &Relay, pos
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_advances_and_a_graceful_stop_repeats_at_most_a_window() {
-    let mut scene = scene(OutageSink::webhook().await).await;
-    let mut relay = Relay::streaming(&slowed(&scene)).await;
-    let past_parked_events = park_start_of_backlog(&mut scene, &mut relay).await;
+    let mut fixture = create_fixture(OutageSink::webhook().await).await;
+    let mut relay = Relay::streaming(&slowed(&fixture)).await;
+    let past_parked_events = park_start_of_backlog(&mut fixture, &mut relay).await;
 
-    scene.sink.start().await;
-    assert_confirmed_within_backlog(&scene, &relay, past_parked_events).await;
+    fixture.sink.start().await;
+    assert_confirmed_within_backlog(&fixture, &relay, past_parked_events).await;
 
     assert!(relay.terminate().await.success());
-    let _relay = Relay::start(&scene.settings);
-    let duplicates = scene.verify().await;
+    let _relay = Relay::start(&fixture.settings);
+    let duplicates = fixture.verify().await;
     assert!(duplicates <= WINDOW_EVENTS, "{duplicates} events were repeated");
 }
 
@@ -93,82 +99,84 @@ async fn the_slot_advances_and_a_graceful_stop_repeats_at_most_a_window() {
 /// back only the relay, and not the walsender.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_events() {
-    let mut scene = scene(OutageSink::webhook().await).await;
-    let role = scene.database.name();
+    let mut fixture = create_fixture(OutageSink::webhook().await).await;
+    let role = fixture.database.name();
     // PostgreSQL folds the case of these names, and allows quotes.
     let list_standbys = format!(
         r#"SELECT pg_create_physical_replication_slot(name, true) FROM unnest(ARRAY['near', 'far']) AS name;
            ALTER ROLE {role} SET pg_failover_slots.standby_slot_names = 'Near, "far"'"#
     );
-    scene.database.sql().run(&list_standbys).await;
-    let mut relay = Relay::streaming(&slowed(&scene)).await;
-    let past_parked_events = park_start_of_backlog(&mut scene, &mut relay).await;
-    scene.sink.start().await;
+    fixture.database.sql().run(&list_standbys).await;
+    let mut relay = Relay::streaming(&slowed(&fixture)).await;
+    let past_parked_events = park_start_of_backlog(&mut fixture, &mut relay).await;
+    fixture.sink.start().await;
     let flush_on = async |standby: &str| {
         let advance =
             format!("SELECT pg_replication_slot_advance('{standby}', pg_current_wal_flush_lsn())");
-        scene.database.sql().run(&advance).await;
+        fixture.database.sql().run(&advance).await;
     };
 
+    // While only one standby keeps up, the slot waits, although deliveries are well past the 900th event.
     wait_while_moving("1,200 events to be delivered", async || {
         flush_on("near").await;
         let delivered = delivered(&relay).await;
         if delivered >= 1200 { Ok(()) } else { Err(delivered) }
     })
     .await;
-    assert!(scene.database.confirmed().await.unwrap() < past_parked_events);
+    assert!(fixture.database.confirmed().await.unwrap() < past_parked_events);
 
     wait_until("the slot to advance", async || {
         flush_on("near").await;
         flush_on("far").await;
-        (scene.database.confirmed().await >= Some(past_parked_events)).then_some(())
+        let confirmed = fixture.database.confirmed().await?;
+        (confirmed >= past_parked_events).then_some(())
     })
     .await;
-    assert_confirmed_within_backlog(&scene, &relay, past_parked_events).await;
+    assert_confirmed_within_backlog(&fixture, &relay, past_parked_events).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_in_the_middle_of_a_catch_up_loses_nothing() {
-    let mut scene = scene(OutageSink::webhook().await).await;
-    let standby = scene.server.start_successor().await;
-    let name = scene.database.name();
+    let mut fixture = create_fixture(OutageSink::webhook().await).await;
+    let standby = fixture.server.start_successor().await;
+    let name = fixture.database.name();
     let hosts = format!(
         "127.0.0.1:{},127.0.0.1:{}",
-        scene.server.cluster().port(),
+        fixture.server.cluster().port(),
         standby.cluster().port()
     );
     let url = format!("postgres://{name}:relay@{hosts}/{name}");
-    scene.settings = scene.settings.with("source.postgres.url", url);
-    let mut relay = Relay::streaming(&slowed(&scene)).await;
+    fixture.settings = fixture.settings.with("source.postgres.url", url);
+    let mut relay = Relay::streaming(&slowed(&fixture)).await;
 
     let on_standby = standby.cluster().connect("postgres").await;
-    let copy =
+    let synced_slot_query =
         "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE synced AND NOT temporary";
     wait_until("the standby to have the slot", async || {
-        scene.database.sql().run("SELECT pg_log_standby_snapshot()").await;
-        on_standby.value(copy).await
+        fixture.database.sql().run("SELECT pg_log_standby_snapshot()").await;
+        on_standby.value(synced_slot_query).await
     })
     .await;
 
-    let past_parked_events = park_start_of_backlog(&mut scene, &mut relay).await;
-    scene.sink.start().await;
-    assert_confirmed_within_backlog(&scene, &relay, past_parked_events).await;
+    let past_parked_events = park_start_of_backlog(&mut fixture, &mut relay).await;
+    fixture.sink.start().await;
+    assert_confirmed_within_backlog(&fixture, &relay, past_parked_events).await;
 
-    scene.server.kill();
+    fixture.server.kill();
     standby.promote().await;
     relay.kill();
-    let _relay = Relay::start(&scene.settings);
-    scene.verify_count(BACKLOG_EVENTS).await;
+    let _relay = Relay::start(&fixture.settings);
+    fixture.verify_count(BACKLOG_EVENTS).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_and_wait_describe_the_catch_up_instead_of_the_outage() {
-    let mut scene = scene(OutageSink::webhook().await).await;
-    let settings = scene.settings.clone().with("max_rate", 10);
+    let mut fixture = create_fixture(OutageSink::webhook().await).await;
+    let settings = fixture.settings.clone().with("max_rate", 10);
     let mut relay = Relay::streaming(&settings).await;
-    park_events(&mut scene, 1000).await;
+    park_events(&mut fixture, 1000).await;
 
-    scene.sink.start().await;
+    fixture.sink.start().await;
     let has_recovered = |status: &Value| {
         let problems = status["problems"].as_array().unwrap();
         let reports_outage = problems.iter().any(|problem| problem["kind"] == "parked");
@@ -191,13 +199,14 @@ async fn status_and_wait_describe_the_catch_up_instead_of_the_outage() {
     assert!(error.contains("no action is needed"), "{error}");
 }
 
+/// A standby instance that takes over reports the state `starting` while it loads the parked events.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_reads_many_parked_events_no_longer_calls_itself_a_standby() {
-    let mut scene = scene(OutageSink::webhook().await).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let mut successor = Relay::start(&scene.settings.clone().with_free_http_port());
+    let mut fixture = create_fixture(OutageSink::webhook().await).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let mut successor = Relay::start(&fixture.settings.clone().with_free_http_port());
     successor.wait_state("standby").await;
-    park_events(&mut scene, 1000).await;
+    park_events(&mut fixture, 1000).await;
 
     relay.kill();
     successor.wait_for_log(&[r#""state":"starting""#, "reading 1000 parked events"]).await;
@@ -205,13 +214,13 @@ async fn a_relay_that_reads_many_parked_events_no_longer_calls_itself_a_standby(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_that_cannot_be_read_are_not_blamed_on_their_destination() {
-    let mut scene = scene(OutageSink::webhook().await).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    park_events(&mut scene, 100).await;
-    let role = scene.database.name().to_owned();
-    scene.database.sql().run(&format!("REVOKE SELECT ON pgoutbox.parked FROM {role}")).await;
+    let mut fixture = create_fixture(OutageSink::webhook().await).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    park_events(&mut fixture, 100).await;
+    let role = fixture.database.name().to_owned();
+    fixture.database.sql().run(&format!("REVOKE SELECT ON pgoutbox.parked FROM {role}")).await;
 
-    scene.sink.start().await;
+    fixture.sink.start().await;
     let has_failed = |status: &Value| {
         status["parked"]["retry_failure"].to_string().contains("permission denied")
     };
@@ -221,28 +230,30 @@ async fn parked_events_that_cannot_be_read_are_not_blamed_on_their_destination()
     assert!(parked["cause"].as_str().unwrap().contains("permission denied"), "{parked}");
     assert!(!status["problems"].to_string().contains("restore the destination"), "{status}");
 
-    scene.database.sql().run(&format!("GRANT SELECT ON pgoutbox.parked TO {role}")).await;
-    scene.verify().await;
+    fixture.database.sql().run(&format!("GRANT SELECT ON pgoutbox.parked TO {role}")).await;
+    fixture.verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_waits_for_the_events_that_an_outage_has_parked() {
-    let mut scene = scene(OutageSink::proxied_kafka().await).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.write(20, 5, 0).await;
-    scene.database.wait_confirmed(scene.database.wal_end().await).await;
-    park_events(&mut scene, 30).await;
+    let mut fixture = create_fixture(OutageSink::proxied_kafka().await).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.write(20, 5, 0).await;
+    fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
+    park_events(&mut fixture, 30).await;
 
-    let mut resend = Relay::start_command(&scene.settings, "resend", &["--all", "--strict"]);
+    let mut resend = Relay::start_command(&fixture.settings, "resend", &["--all", "--strict"]);
+    // The resend stores its reason for waiting in `pgoutbox.relay`. The cast searches all columns of a row.
     let waiting_job =
         "SELECT slot FROM pgoutbox.relay WHERE relay::text LIKE '%an outage has delayed%'";
-    wait_until("the resend to wait", async || scene.database.sql().value(waiting_job).await).await;
-    scene.sink.start().await;
+    wait_until("the resend to wait", async || fixture.database.sql().value(waiting_job).await)
+        .await;
+    fixture.sink.start().await;
 
     assert!(resend.wait_exit().await.success(), "{}", resend.log());
     let finished = relay.wait_for_log(&["resend finished"]).await;
     let finished: Value = serde_json::from_str(&finished).unwrap();
     assert_eq!(finished["sent"], 20 + 30, "{finished}");
     assert_eq!(finished["keys_left_out"], 0, "{finished}");
-    scene.verify().await;
+    fixture.verify().await;
 }

@@ -1,5 +1,6 @@
-//! The checker over a real relay and a real Kafka: its verdicts are good for a good relay, and each
-//! is bad for a relay that breaks a guarantee on purpose (feature `sabotage`).
+//! Runs real relays and brokers under a random workload, and passes the result to the checker, which compares the
+//! committed events with the delivered ones. It must find nothing wrong with a correct relay, and must detect each
+//! deliberate bug of the `sabotage` feature.
 
 #[cfg(feature = "sabotage")]
 mod broken;
@@ -15,7 +16,7 @@ use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_br
 
 on_postgres!(a_good_relay_passes_under_load);
 
-/// Commits, rollbacks, savepoints, aggregates that several writers share, and a big transaction.
+/// The workload has commits, rollbacks, savepoints, aggregates that several writers share, and large transactions.
 async fn a_good_relay_passes_under_load(server: Server) {
     let database = Database::create(server, "checked").await;
     database.create_outbox().await;
@@ -24,6 +25,7 @@ async fn a_good_relay_passes_under_load(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
+    // Each writer runs 100 transactions, one of which has 5,000 rows per aggregate.
     let workload = Workload { transactions: 100, big: 5000, ..Workload::default() };
     let history = workload.run(&database).await;
     let mut reader = Reader::new(&topics);

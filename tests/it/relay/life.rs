@@ -1,4 +1,5 @@
-//! A relay's life: how it stops, what it survives, and what it says about itself meanwhile.
+//! The submodules test the lifecycle of a relay: stops, reloads, takeovers, server failures, and the state and metrics
+//! that it reports meanwhile. This module has their shared fixture and assertions.
 
 mod faults;
 mod figures;
@@ -12,7 +13,7 @@ mod stop;
 
 use crate::support::{Database, Relay, Server, Settings, Topics, kafka_brokers, wait_until};
 
-/// What a test of this kind begins with.
+/// An initialized outbox, a Kafka topic `order`, and the settings of a relay between them.
 struct Scene {
     settings: Settings,
     topics: Topics,
@@ -20,22 +21,23 @@ struct Scene {
 }
 
 impl Scene {
-    /// On the shared servers.
-    async fn new(server: Server, hint: &str) -> Self {
-        let topics = Topics::new(&kafka_brokers(), hint);
-        Self::with(Database::create(server, hint).await, topics).await
+    /// Creates a fixture on the servers that all tests share.
+    async fn new(server: Server, name_hint: &str) -> Self {
+        let topics = Topics::new(&kafka_brokers(), name_hint);
+        Self::with(Database::create(server, name_hint).await, topics).await
     }
 
-    /// On these; one partition, so that everything has an order.
+    /// Creates the outbox in `database`, and its topic in `topics`. A single partition keeps all events in order.
     async fn with(database: Database, topics: Topics) -> Self {
         database.create_outbox().await;
+        // The topic has 1 partition and a replication factor of 1.
         topics.create("order", 1, 1, &[]).await;
         let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
         Self { settings, topics, database }
     }
 
-    /// Commits the events with these numbers, each on its own.
+    /// Commits the events with these numbers, each in its own transaction.
     async fn write(&self, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
             self.database.insert("order", "a", n).await;
@@ -49,12 +51,12 @@ impl Scene {
     }
 }
 
-/// Payloads of the events with these numbers.
+/// Returns the payloads of the events with these numbers.
 fn payloads(numbers: std::ops::RangeInclusive<u32>) -> Vec<String> {
     numbers.map(|n| format!("{{\"n\": {n}}}")).collect()
 }
 
-/// Waits until a metric has a value.
+/// Waits until the metric with this name and these labels equals `value`.
 async fn wait_metric(relay: &Relay, name: &str, labels: &[&str], value: f64) {
     wait_until(&format!("{name} {labels:?} to be {value}"), async || {
         (relay.metric(name, labels).await? == value).then_some(())
@@ -62,15 +64,16 @@ async fn wait_metric(relay: &Relay, name: &str, labels: &[&str], value: f64) {
     .await;
 }
 
-/// Every look at the relay gives the same state; `/readyz` answers `ready` in words that begin
-/// with it.
-async fn assert_state(relay: &Relay, state: &str, ready: u16) {
+/// Asserts that the status, `/readyz` and the metrics all report `state`, that `/readyz` answers with the HTTP status
+/// `readyz_code`, and that `/livez` succeeds.
+async fn assert_state(relay: &Relay, state: &str, readyz_code: u16) {
     assert_eq!(relay.state().await.as_deref(), Some(state));
-    let (code, words) = relay.get("/readyz").await.unwrap();
-    assert_eq!(code, ready, "{words}");
-    assert!(words.starts_with(state), "{words}");
+    let (code, body) = relay.get("/readyz").await.unwrap();
+    assert_eq!(code, readyz_code, "{body}");
+    assert!(body.starts_with(state), "{body}");
     assert_eq!(relay.get("/livez").await.unwrap().0, 200);
     let label = format!("state=\"{state}\"");
     assert_eq!(relay.metric("pgoutbox_state", &[&label]).await, Some(1.0));
+    // Without labels, `metric` returns the sum of all series.
     assert_eq!(relay.metric("pgoutbox_state", &[]).await, Some(1.0), "one state at a time");
 }

@@ -1,76 +1,80 @@
-//! Relays broken on purpose: a checker that never fails proves nothing.
+//! Tests that the checker, which compares the committed events with those in Kafka, detects each sabotage of the relay.
+//! A checker that never fails would prove nothing.
 
 use crate::checker::{Report, Workload, judge_topics};
 use crate::support::{
     Database, PrivateKafka, Reader, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-/// Confirms before the broker has acknowledged, and dies before it does.
+/// The relay confirms events while the only broker is suspended, and is killed before the broker acknowledges them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_confirms_early_loses_events() {
     let kafka = PrivateKafka::lent().await;
-    let scene = Scene::new(&kafka.brokers(), "early").await;
-    scene.topics.create("order", 3, 1, &[]).await;
-    let mut relay = scene.broken("confirm_early").await;
+    let fixture = Scene::new(&kafka.brokers(), "early").await;
+    // The topic has 3 partitions and a replication factor of 1.
+    fixture.topics.create("order", 3, 1, &[]).await;
+    let mut relay = fixture.broken("confirm_early").await;
     kafka.signal(0, "STOP");
-    let history = Workload { types: &["order"], ..small() }.run(&scene.database).await;
-    let end = scene.database.wal_end().await;
-    scene.database.wait_confirmed(end).await;
+    let history = Workload { types: &["order"], ..small() }.run(&fixture.database).await;
+    let end = fixture.database.wal_end().await;
+    fixture.database.wait_confirmed(end).await;
     relay.kill();
     kafka.signal(0, "CONT");
 
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.database.insert("order", "last", 1).await;
-    let mut reader = Reader::new(&scene.topics);
+    // Once a correct relay has delivered a later event, it has had its chance to redeliver the earlier ones.
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.database.insert("order", "last", 1).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_until("the last event", |records| {
         records.iter().any(|record| record.key.as_deref() == Some(b"last"))
     });
-    let report = judge_topics(&history, reader.records(), &scene.topics);
+    let report = judge_topics(&history, reader.records(), &fixture.topics);
     assert!(!report.missing.is_empty(), "{report}");
 }
 
-/// Takes what a broker has refused for acknowledged.
+/// The relay treats events that the broker rejected as acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_skips_a_resend_loses_events() {
-    let scene = Scene::new(&kafka_brokers(), "skip").await;
-    scene.topics.create("order", 3, 1, &[]).await;
-    let _relay = scene.broken("skip_resend").await;
-    scene.database.insert("order", "first", 1).await;
-    Reader::new(&scene.topics).read_count(1);
-    // Each event is smaller than the new limit, a batch of them is not: it is to be sent again.
-    scene.topics.configure("order", &[("max.message.bytes", "2000")]).await;
+    let fixture = Scene::new(&kafka_brokers(), "skip").await;
+    fixture.topics.create("order", 3, 1, &[]).await;
+    let _relay = fixture.broken("skip_resend").await;
+    fixture.database.insert("order", "first", 1).await;
+    Reader::new(&fixture.topics).read_count(1);
+    // Each event fits the new limit, but a batch from a transaction of 500 rows does not, so it needs a retry.
+    fixture.topics.configure("order", &[("max.message.bytes", "2000")]).await;
     let workload = Workload { types: &["order"], big: 500, ..small() };
-    let history = workload.run(&scene.database).await;
-    let report = scene.report_once_confirmed(history).await;
+    let history = workload.run(&fixture.database).await;
+    let report = fixture.report_once_confirmed(history).await;
     assert!(!report.missing.is_empty(), "{report}");
 }
 
-/// Swaps two events of one key.
+/// The relay swaps two events of one key.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_reorders_is_found_out() {
     let report = report_of("reorder").await;
     assert!(!report.reordered.is_empty(), "{report}");
 }
 
-/// Sends an event again, and not as it was.
+/// The relay sends a duplicate that differs from the original.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_changes_a_copy_is_found_out() {
     let report = report_of("change_copy").await;
     assert!(!report.changed_duplicates.is_empty(), "{report}");
 }
 
-/// Delivers what nobody committed.
+/// The relay delivers an event that was never committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_invents_an_event_is_found_out() {
     let report = report_of("invent_event").await;
     assert!(!report.unexpected.is_empty(), "{report}");
 }
 
+/// Runs a small workload through a relay with the sabotage named `fault`, and returns the checker's report.
 async fn report_of(fault: &str) -> Report {
-    let scene = Scene::new(&kafka_brokers(), fault).await;
-    let _relay = scene.broken(fault).await;
-    let history = small().run(&scene.database).await;
-    scene.report_once_confirmed(history).await
+    let fixture = Scene::new(&kafka_brokers(), fault).await;
+    let _relay = fixture.broken(fault).await;
+    let history = small().run(&fixture.database).await;
+    fixture.report_once_confirmed(history).await
 }
 
 fn small() -> Workload {
@@ -84,16 +88,16 @@ struct Scene {
 }
 
 impl Scene {
-    async fn new(brokers: &str, hint: &str) -> Self {
-        let database = Database::create(Server::Newest, hint).await;
+    async fn new(brokers: &str, name_hint: &str) -> Self {
+        let database = Database::create(Server::Newest, name_hint).await;
         database.create_outbox().await;
-        let topics = Topics::new(brokers, hint);
+        let topics = Topics::new(brokers, name_hint);
         let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
         Self { settings, topics, database }
     }
 
-    /// A relay that commits one fault.
+    /// Starts a relay with the sabotage named `fault`, and waits until it streams.
     async fn broken(&self, fault: &str) -> Relay {
         let environment = [("PGOUTBOX_SABOTAGE", fault)];
         let mut relay = Relay::start_with(&self.settings, &[], &environment);
@@ -101,6 +105,7 @@ impl Scene {
         relay
     }
 
+    /// Waits until the relay has confirmed all WAL, and compares the topics with the committed events in `history`.
     async fn report_once_confirmed(&self, history: crate::checker::History) -> Report {
         let end = self.database.wal_end().await;
         self.database.wait_confirmed(end).await;

@@ -1,22 +1,23 @@
-//! Partitions whose leader changes under load.
+//! Tests that no event is lost or reordered when the leaders of Kafka partitions change under load.
 
 use crate::checker::{Workload, judge_topics, read_all};
 use crate::support::{Database, PrivateKafka, Reader, Relay, Server, Settings, Topics, sized};
 
 on_postgres!(leaders_that_change_lose_and_reorder_nothing);
 
-/// Two brokers have the partitions in turn: one of them is killed, comes back, is given its
-/// partitions again, and leaves in an orderly way. What is acknowledged with one copy alone stays,
-/// since that copy is the leader's.
+/// Brokers 0 and 1 replicate every partition. Broker 1 is alternately killed and stopped gracefully, and regains its
+/// partitions after each restart. Events that only broker 0 has acknowledged are safe, because it stays their leader.
 async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     let mut kafka = PrivateKafka::lent_pair().await;
     let database = Database::create(server, "leaders").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "leaders");
     let workload = Workload::endless();
-    for word in workload.types {
-        topics.create(word, 4, 2, &[]).await;
+    for aggregate_type in workload.types {
+        // The topic has 4 partitions and a replication factor of 2.
+        topics.create(aggregate_type, 4, 2, &[]).await;
     }
+    // The relay also resizes its producer pool every second.
     let settings = Settings::new(&database, &topics).with_forced_resizes();
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
@@ -30,12 +31,13 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
             0 => kafka.kill(1),
             _ => kafka.stop(1).await,
         }
-        // All leaders are on the first broker now.
+        // Wait until the cluster has only one broker, which then leads all partitions.
         kafka.wait_ready(1).await;
         more(&topics, &mut seen);
         kafka.start_again(1).await;
         kafka.wait_leads(1, &topics).await;
     }
+
     let history = load.stop().await;
     let mut reader = Reader::new(&topics);
     let records = read_all(&history, &mut reader);
@@ -43,8 +45,8 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     assert_eq!(relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await, 0.0);
 }
 
-/// Waits for more records than have been seen so far. With a reader of its own each time: librdkafka's
-/// consumer can lock itself up when a broker goes whose partitions it reads.
+/// Waits until the topics have 200 more records than `seen`, and updates `seen`. Each call uses a new reader, because
+/// librdkafka's consumer can deadlock when a broker that it reads from stops.
 pub(super) fn more(topics: &Topics, seen: &mut usize) {
     *seen = Reader::new(topics).read_count(*seen + 200).len();
 }

@@ -1,4 +1,4 @@
-//! A topic that is given more partitions under load.
+//! Tests that each aggregate's events stay in order within each partition when a topic gains a partition under load.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,15 +7,16 @@ use crate::support::{Database, PrivateKafka, Reader, Record, Relay, Server, Sett
 
 on_postgres!(order_within_each_partition_outlasts_a_changed_count);
 
-/// Events of a topic that does not exist yet keep everything after them from being confirmed, so that
-/// what was acknowledged before the change is sent again after it, and once more by the next process.
+/// The topic `payment` is created only at the end, so the relay can confirm nothing after the first payment. Orders that
+/// were acknowledged before the partition was added are therefore redelivered afterwards, also by the restarted relay.
 async fn order_within_each_partition_outlasts_a_changed_count(server: Server) {
     let kafka = PrivateKafka::lent().await;
     let database = Database::create(server, "partitions").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "partitions");
+    // The topic has 3 partitions and a replication factor of 1.
     topics.create("order", 3, 1, &[]).await;
-    // So often the relay looks how many there are.
+    // The short refresh interval makes the relay notice the new partition quickly.
     let settings = Settings::new(&database, &topics)
         .halting()
         .with_forced_resizes()
@@ -28,10 +29,12 @@ async fn order_within_each_partition_outlasts_a_changed_count(server: Server) {
     let mut reader = Reader::new(&topics);
     reader.read_count(200);
     relay.wait_for_log(&["resized the producer pool"]).await;
+
     topics.grow("order", 4).await;
     reader.read_until("events in the new partition", |records| {
         records.iter().any(|record| record.partition == 3)
     });
+
     relay.kill();
     let _relay = Relay::start(&settings);
     let seen = reader.read_to_end().len();
@@ -40,22 +43,26 @@ async fn order_within_each_partition_outlasts_a_changed_count(server: Server) {
     let history = load.stop().await;
 
     let records = read_all(&history, &mut reader);
-    // That an aggregate has left its partition is no fault here.
+    // Aggregates are expected to move to other partitions, so replace the checker's order check with one per partition.
     let report = judge_topics(&history, records, &topics);
     Report { reordered: Vec::new(), ..report }.assert_clean();
     assert_order_in_partitions(&history, records);
 }
 
-/// An aggregate may change its partition, and within each its events come in their order.
+/// Asserts that each aggregate's events are in order within each partition, ignoring duplicates in that partition.
+/// `history` has the committed events, and a delivery's lane is its topic and partition.
 pub(crate) fn assert_order_in_partitions(history: &History, records: &[Record]) {
     let mut seen = HashSet::new();
-    let mut last = HashMap::new();
+    let mut last_number_by_lane_and_aggregate = HashMap::new();
     for delivery in record_deliveries(records) {
         let event = history.get(&delivery.id.unwrap()).unwrap();
-        if !seen.insert((delivery.lane.clone(), event.id)) {
+        let is_duplicate = !seen.insert((delivery.lane.clone(), event.id));
+        if is_duplicate {
             continue;
         }
-        let before = last.insert((delivery.lane.clone(), &event.aggregate_id), event.n);
-        assert!(before < Some(event.n), "{event:?} after {before:?} in {:?}", delivery.lane);
+        let previous = last_number_by_lane_and_aggregate
+            .insert((delivery.lane.clone(), &event.aggregate_id), event.n);
+        let is_in_order = previous.is_none_or(|previous| previous < event.n);
+        assert!(is_in_order, "{event:?} after {previous:?} in {:?}", delivery.lane);
     }
 }

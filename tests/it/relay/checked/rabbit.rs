@@ -1,4 +1,8 @@
-//! The same over RabbitMQ, with everything that may happen to a connection, a broker and a queue.
+//! Tests that failures of RabbitMQ connections, brokers and queues lose and reorder no events. Each test runs a random
+//! workload, and the checker then compares its history of committed events with the messages in the queues.
+//!
+//! The *layout* is the standard set of queues: one for each of the workload's three aggregate types, which is also its
+//! name and routing key. In the *mixed* layout, they are a classic queue, a quorum queue and a stream.
 
 #[cfg(feature = "sabotage")]
 mod broken;
@@ -24,29 +28,29 @@ on_rabbitmq!(
     a04_killed_brokers_lose_and_reorder_nothing,
 );
 
-/// Commits, rollbacks, savepoints, aggregates that several writers share, and a big transaction, to
-/// a classic queue, a quorum queue and a stream.
+/// The workload has commits, rollbacks, savepoints, aggregates that several writers share, and large transactions.
 async fn a_good_relay_passes_under_load(version: RabbitVersion) {
-    let scene = Scene::new(version, "checked").await;
-    let mut relay = Relay::streaming(&scene.settings).await;
+    let fixture = Scene::new(version, "checked").await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    // Each writer runs 100 transactions, one of which has 2,000 rows per aggregate.
     let workload = Workload { transactions: 100, big: 2000, ..Workload::default() };
-    let history = workload.run(&scene.database).await;
-    let mut reader = scene.reader().await;
+    let history = workload.run(&fixture.database).await;
+    let mut reader = fixture.reader().await;
     let report = judge_queues(&history, read_queues(&history, &mut reader).await);
     report.assert_clean();
     // Nothing has failed, so nothing was sent twice.
     assert_eq!(report.duplicates, 0);
 
-    let end = scene.database.wal_end().await;
-    scene.database.wait_confirmed(end).await;
+    let end = fixture.database.wal_end().await;
+    fixture.database.wait_confirmed(end).await;
     assert!(relay.terminate().await.success());
 }
 
 async fn a04_killed_brokers_lose_and_reorder_nothing(version: RabbitVersion) {
     let mut broker = PrivateRabbit::lent(version).await;
-    let scene = Scene::for_restarts(version, Rabbit::create_on(broker.node(), "killed")).await;
-    let relay = Relay::streaming(&scene.settings).await;
-    let report = scene
+    let fixture = Scene::for_restarts(version, Rabbit::create_on(broker.node(), "killed")).await;
+    let relay = Relay::streaming(&fixture.settings).await;
+    let report = fixture
         .judge_through(sized(2, 20), async |_, reader| {
             more_messages(reader, 1..100).await;
             broker.kill();
@@ -57,20 +61,20 @@ async fn a04_killed_brokers_lose_and_reorder_nothing(version: RabbitVersion) {
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// A connection that is open and leads to nobody is given up by its heartbeats; an orderly restart
-/// closes it in so many words.
+/// The relay detects a hanging broker by its missed heartbeats. A graceful stop closes the connection explicitly.
 async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: RabbitVersion) {
     let mut broker = PrivateRabbit::lent(version).await;
-    let scene = Scene::for_restarts(version, Rabbit::create_on(broker.node(), "hung")).await;
-    let settings = scene.settings.clone().with("sinks.tasks.rabbitmq.heartbeat", "1s");
+    let fixture = Scene::for_restarts(version, Rabbit::create_on(broker.node(), "hung")).await;
+    let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.heartbeat", "1s");
     let mut relay = Relay::streaming(&settings).await;
-    let report = scene
+    let report = fixture
         .judge_through(1, async |_, reader| {
             more_messages(reader, 1..100).await;
             broker.signal("STOP");
             relay.wait_state("blocked").await;
             broker.signal("CONT");
             relay.wait_state("streaming").await;
+
             more_messages(reader, 1..100).await;
             broker.stop().await;
             relay.wait_state("blocked").await;
@@ -81,21 +85,22 @@ async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: Ra
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// Each round all queues refuse everything for a while; a stream cannot.
+/// In each round, the classic and the quorum queue reject all messages for a while. A stream cannot be made to do so.
 async fn queues_that_refuse_at_random_lose_and_reorder_nothing(version: RabbitVersion) {
-    let scene = Scene::new(version, "refusing").await;
-    let relay = Relay::streaming(&scene.settings).await;
-    let report = scene
-        .judge_through(sized(5, 20), async |scene, reader| {
+    let fixture = Scene::new(version, "refusing").await;
+    let relay = Relay::streaming(&fixture.settings).await;
+    let report = fixture
+        .judge_through(sized(5, 20), async |fixture, reader| {
             more_messages(reader, 1..100).await;
-            let refuse = json!({"max-length": 0, "overflow": "reject-publish"});
-            scene.rabbit.set_policy("refuse", "order|payment", refuse);
-            scene.more_rows(rand::rng().random_range(1..100)).await;
-            scene.rabbit.delete_policy("refuse");
+            let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
+            fixture.rabbit.set_policy("refuse", "order|payment", reject_all);
+            fixture.more_rows(rand::rng().random_range(1..100)).await;
+            fixture.rabbit.delete_policy("refuse");
         })
         .await;
     report.assert_clean();
-    assert!(relay.metric("pgoutbox_events_failed_total", &[]).await > Some(0.0), "no nack came");
+    let failed = relay.metric("pgoutbox_events_failed_total", &[]).await;
+    assert!(failed.is_some_and(|count| count > 0.0), "no nack came");
 }
 
 /// Every event goes to a classic queue, a quorum queue and a stream at once, and counts as delivered only when all have it.
@@ -105,21 +110,24 @@ async fn closed_connections_lose_and_reorder_nothing(version: RabbitVersion) {
         ("all-quorum", QueueKind::Quorum),
         ("all-stream", QueueKind::Stream),
     ];
-    let scene = Scene::new(version, "fanout").await;
+    let fixture = Scene::new(version, "fanout").await;
     for (queue, kind) in KINDS {
-        scene.rabbit.create_queue(queue, kind, json!({}));
+        fixture.rabbit.create_queue(queue, kind, json!({}));
         for routing_key in Rabbit::layout() {
-            scene.rabbit.bind(EXCHANGE, queue, routing_key);
+            fixture.rabbit.bind(EXCHANGE, queue, routing_key);
         }
     }
-    let relay = Relay::streaming(&scene.settings).await;
-    let mut reader = RabbitReader::new(&scene.rabbit, &KINDS.map(|(queue, _)| queue)).await;
-    let load = Workload::endless().start(&scene.database).await;
+
+    let relay = Relay::streaming(&fixture.settings).await;
+    let mut reader = RabbitReader::new(&fixture.rabbit, &KINDS.map(|(queue, _)| queue)).await;
+    let load = Workload::endless().start(&fixture.database).await;
     for _ in 0..sized(5, 20) {
         more_messages(&mut reader, 50..100).await;
-        tokio::task::block_in_place(|| scene.rabbit.close_connections());
+        tokio::task::block_in_place(|| fixture.rabbit.close_connections());
     }
     let history = load.stop().await;
+
+    // Each event is expected in all three queues, with its aggregate type as the routing key.
     let queues = |event: &Event| {
         KINDS.map(|(queue, _)| by_key(event, queue, &event.aggregate_type)).to_vec()
     };
@@ -130,7 +138,7 @@ async fn closed_connections_lose_and_reorder_nothing(version: RabbitVersion) {
 
 /// Orders go to Kafka, everything else to RabbitMQ.
 async fn one_relay_to_kafka_and_rabbitmq_is_judged_as_one(version: RabbitVersion) {
-    let scene = Scene::new(version, "mixed").await;
+    let fixture = Scene::new(version, "mixed").await;
     let topics = Topics::new(&kafka_brokers(), "mixed");
     let to_kafka = json!({
         "match": {"aggregate_type": "order"},
@@ -140,43 +148,45 @@ async fn one_relay_to_kafka_and_rabbitmq_is_judged_as_one(version: RabbitVersion
     let to_rabbit = json!(
         {"sink": "tasks", "exchange": EXCHANGE, "routing_key": "${aggregate_type}"}
     );
-    let settings = scene
+    let settings = fixture
         .settings
         .clone()
         .with("sinks.events", json!({"kafka": {"brokers": [topics.brokers()]}}))
         .with("routes", json!([to_kafka, to_rabbit]));
+
     let _relay = Relay::streaming(&settings).await;
-    let mut messages = scene.reader().await;
-    let mut records = Reader::new(&topics);
-    let load = Workload::endless().start(&scene.database).await;
+    let mut rabbit_reader = fixture.reader().await;
+    let mut kafka_reader = Reader::new(&topics);
+    let load = Workload::endless().start(&fixture.database).await;
     for _ in 0..3 {
-        more_messages(&mut messages, 20..100).await;
-        tokio::task::block_in_place(|| scene.rabbit.close_connections());
+        more_messages(&mut rabbit_reader, 20..100).await;
+        tokio::task::block_in_place(|| fixture.rabbit.close_connections());
     }
     let history = load.stop().await;
-    let destination = |event: &Event| match event.aggregate_type.as_str() {
+
+    let expected_destinations = |event: &Event| match event.aggregate_type.as_str() {
         "order" => vec![in_topic(event, &topics)],
         _ => vec![in_queue(event)],
     };
-    read_all(&history.of_type("order"), &mut records);
-    read_queues_of(&history, &mut messages, destination).await;
-    let mut deliveries = record_deliveries(records.records());
-    deliveries.extend(message_deliveries(messages.messages()));
-    judge(&history, &deliveries, destination).assert_clean();
+    read_all(&history.of_type("order"), &mut kafka_reader);
+    read_queues_of(&history, &mut rabbit_reader, expected_destinations).await;
+    let mut deliveries = record_deliveries(kafka_reader.records());
+    deliveries.extend(message_deliveries(rabbit_reader.messages()));
+    judge(&history, &deliveries, expected_destinations).assert_clean();
 }
 
-/// How often the replication connection was lost, which no fault of a broker may cost.
+/// Returns how often the relay has reconnected to PostgreSQL. A broker failure must never cause that.
 async fn source_reconnects(relay: &Relay) -> f64 {
     relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await
 }
 
-/// Waits until some more messages have come, a random number.
+/// Waits for a random number of further messages, chosen from `range`.
 async fn more_messages(reader: &mut RabbitReader, range: std::ops::Range<usize>) {
     let more = rand::rng().random_range(range);
     reader.read_count(reader.messages().len() + more).await;
 }
 
-/// What these tests begin with.
+/// An initialized outbox, a virtual host with the layout's queues, and the settings of a relay between them.
 struct Scene {
     settings: Settings,
     database: Database,
@@ -184,19 +194,20 @@ struct Scene {
 }
 
 impl Scene {
-    /// On the shared servers.
-    async fn new(version: RabbitVersion, hint: &str) -> Self {
-        Self::on(version.postgres(), Rabbit::create(version, hint)).await
+    /// Creates a fixture with the mixed layout on the servers that all tests share.
+    async fn new(version: RabbitVersion, name_hint: &str) -> Self {
+        Self::on(version.postgres(), Rabbit::create(version, name_hint)).await
     }
 
-    /// Without a stream on RabbitMQ 3, which drops confirmed messages when its leader restarts (docs/sink-reference.md).
+    /// Creates a fixture for a test that restarts the broker. On RabbitMQ 3, a quorum queue replaces the stream, because a
+    /// stream there drops confirmed messages when its leader restarts (docs/sink-reference.md).
     async fn for_restarts(version: RabbitVersion, rabbit: Rabbit) -> Self {
-        let has_fix = matches!(version, RabbitVersion::Newest)
+        let streams_survive_restarts = matches!(version, RabbitVersion::Newest)
             && std::env::var("AMQP_VERSION").unwrap() != "3";
         rabbit.create_layout_of([
             QueueKind::Classic,
             QueueKind::Quorum,
-            if has_fix { QueueKind::Stream } else { QueueKind::Quorum },
+            if streams_survive_restarts { QueueKind::Stream } else { QueueKind::Quorum },
         ]);
         Self::with_layout(version.postgres(), rabbit).await
     }
@@ -214,7 +225,7 @@ impl Scene {
         Self { settings, database, rabbit }
     }
 
-    /// Waits until about so many more rows are committed.
+    /// Waits until the workload has committed at least `more` further rows.
     async fn more_rows(&self, more: i64) {
         let count = async || -> i64 {
             let rows = self.database.sql().value("SELECT count(*) FROM outbox").await;
@@ -228,8 +239,8 @@ impl Scene {
         RabbitReader::new(&self.rabbit, Rabbit::layout()).await
     }
 
-    /// Writes without end, lets a fault happen as often as told, and judges what has arrived once
-    /// everything has. A relay runs at the end in any case.
+    /// Calls `fault` `rounds` times under load, waits for all events, and returns the checker's report. The caller must
+    /// have a relay running after the last round.
     async fn judge_through(
         &self,
         rounds: usize,

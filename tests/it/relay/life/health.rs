@@ -1,4 +1,4 @@
-//! What the probes say before anything flows.
+//! Tests what the health endpoints and the status report while a relay is starting or working through a backlog.
 
 use pgoutbox::lsn::Lsn;
 use serde_json::json;
@@ -11,12 +11,13 @@ on_postgres!(
     a_relay_behind_a_backlog_shows_where_it_is,
 );
 
-/// PostgreSQL or the broker does not answer: not ready, with the cause in words, and alive; nothing
-/// is restarted for it.
+/// While PostgreSQL or the broker is unreachable, `/readyz` fails with the cause. `/livez` succeeds, so that an
+/// orchestrator does not restart the relay.
 async fn a_relay_that_cannot_start_yet_lives_and_says_what_it_waits_for(server: Server) {
-    let scene = Scene::new(server, "early").await;
-    let settings = || scene.settings.clone().with_free_http_port();
-    let no_server = scene.database.relay_url_at(1);
+    let fixture = Scene::new(server, "early").await;
+    let settings = || fixture.settings.clone().with_free_http_port();
+    // Nothing listens on port 1.
+    let no_server = fixture.database.relay_url_at(1);
     let no_broker = json!(["127.0.0.1:1"]);
     for (settings, cause) in [
         (settings().with("source.postgres.url", no_server), "cannot connect to `127.0.0.1` port 1"),
@@ -24,9 +25,9 @@ async fn a_relay_that_cannot_start_yet_lives_and_says_what_it_waits_for(server: 
     ] {
         let relay = Relay::start(&settings);
         wait_until(&format!("not ready since {cause}"), async || {
-            let (code, words) = relay.get("/readyz").await?;
-            let is_told = words.starts_with("starting: ") && words.contains(cause);
-            (code == 503 && is_told).then_some(())
+            let (code, body) = relay.get("/readyz").await?;
+            let names_cause = body.starts_with("starting: ") && body.contains(cause);
+            (code == 503 && names_cause).then_some(())
         })
         .await;
         assert_eq!(relay.get("/livez").await.unwrap().0, 200);
@@ -34,7 +35,7 @@ async fn a_relay_that_cannot_start_yet_lives_and_says_what_it_waits_for(server: 
     }
 }
 
-/// There is always more to read, and the status moves all the same.
+/// The status must be updated even though the relay always has more to read.
 async fn a_relay_behind_a_backlog_shows_where_it_is(server: Server) {
     const EVENTS: u32 = 100_000;
     let database = Database::create(server, "backlog").await;
@@ -42,6 +43,8 @@ async fn a_relay_behind_a_backlog_shows_where_it_is(server: Server) {
     let settings = Settings::stdout(&database).with("sinks.out", json!({"null": {}}));
     Relay::init(&settings, &database.admin_url());
     let start = database.confirmed().await.unwrap();
+
+    // Commit the backlog in transactions of ten events.
     let fill = format!(
         "DO $$ BEGIN FOR n IN 1..{} LOOP
            INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
@@ -51,6 +54,7 @@ async fn a_relay_behind_a_backlog_shows_where_it_is(server: Server) {
         EVENTS / 10
     );
     database.sql().run(&fill).await;
+
     let relay = Relay::start(&settings);
     wait_until("the status to move", async || {
         let confirmed: Lsn = relay.status().await?["confirmed"].as_str()?.parse().ok()?;

@@ -1,4 +1,5 @@
-//! Relays broken on purpose where RabbitMQ gives them the occasion.
+//! Tests that the checker, which compares the committed events with those in the queues, detects each sabotage of the
+//! relay's handling of RabbitMQ's returns and nacks.
 
 use serde_json::json;
 
@@ -6,48 +7,50 @@ use super::Scene;
 use crate::checker::{History, Report, Workload, judge_queues};
 use crate::support::{RabbitVersion, Relay, wait_until};
 
-/// Takes a message that no queue wanted for delivered, because its confirm is an ack.
+/// The relay treats an unroutable message as delivered, because RabbitMQ acks the message after returning it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_ignores_returns_loses_events() {
-    let scene = Scene::new(RabbitVersion::Newest, "ignore").await;
-    scene.rabbit.unbind("events", "order", "order");
-    let _relay = scene.broken("ignore_return").await;
-    let history = small().run(&scene.database).await;
-    scene.confirmed().await;
-    let report = scene.report(&history).await;
+    let fixture = Scene::new(RabbitVersion::Newest, "ignore").await;
+    // Unbind the queue `order` from the exchange `events`, so that orders are unroutable.
+    fixture.rabbit.unbind("events", "order", "order");
+    let _relay = fixture.broken("ignore_return").await;
+    let history = small().run(&fixture.database).await;
+    fixture.confirmed().await;
+    let report = fixture.report(&history).await;
     assert!(!report.missing.is_empty(), "{report}");
 }
 
-/// Takes what a queue refused for acknowledged.
+/// The relay treats messages that the full queue `order` rejected as acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_takes_nacks_for_acks_loses_events() {
-    let scene = Scene::new(RabbitVersion::Newest, "nack").await;
-    let refuse = json!({"max-length": 0, "overflow": "reject-publish"});
-    scene.rabbit.set_policy("refuse", "order", refuse);
-    let _relay = scene.broken("accept_nack").await;
-    let history = small().run(&scene.database).await;
-    scene.confirmed().await;
-    scene.rabbit.delete_policy("refuse");
-    let report = scene.report(&history).await;
+    let fixture = Scene::new(RabbitVersion::Newest, "nack").await;
+    let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
+    fixture.rabbit.set_policy("refuse", "order", reject_all);
+    let _relay = fixture.broken("accept_nack").await;
+    let history = small().run(&fixture.database).await;
+    fixture.confirmed().await;
+    fixture.rabbit.delete_policy("refuse");
+    let report = fixture.report(&history).await;
     assert!(!report.missing.is_empty(), "{report}");
 }
 
-/// Does not keep the later events of a key back while an earlier one is tried again.
+/// The relay does not hold back the later events of a key while it retries a rejected one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_overtakes_what_came_back_is_found_out() {
-    let scene = Scene::new(RabbitVersion::Newest, "late").await;
-    let refuse = json!({"max-length": 0, "overflow": "reject-publish"});
-    scene.rabbit.set_policy("refuse", "order", refuse);
-    let relay = scene.broken("resend_late").await;
-    let history = small().run(&scene.database).await;
+    let fixture = Scene::new(RabbitVersion::Newest, "late").await;
+    let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
+    fixture.rabbit.set_policy("refuse", "order", reject_all);
+    let relay = fixture.broken("resend_late").await;
+    let history = small().run(&fixture.database).await;
     wait_until("a nack", async || {
         let failed = relay.metric("pgoutbox_events_failed_total", &[]).await?;
         (failed > 0.0).then_some(())
     })
     .await;
-    scene.rabbit.delete_policy("refuse");
-    scene.confirmed().await;
-    let report = scene.report(&history).await;
+
+    fixture.rabbit.delete_policy("refuse");
+    fixture.confirmed().await;
+    let report = fixture.report(&history).await;
     assert!(!report.reordered.is_empty(), "{report}");
 }
 
@@ -56,7 +59,7 @@ fn small() -> Workload {
 }
 
 impl Scene {
-    /// A relay that commits one fault.
+    /// Starts a relay with the sabotage named `fault`, and waits until it streams.
     async fn broken(&self, fault: &str) -> Relay {
         let environment = [("PGOUTBOX_SABOTAGE", fault)];
         let mut relay = Relay::start_with(&self.settings, &[], &environment);
@@ -69,6 +72,7 @@ impl Scene {
         self.database.wait_confirmed(end).await;
     }
 
+    /// Compares the messages that are in the queues now with the committed events in `history`.
     async fn report(&self, history: &History) -> Report {
         judge_queues(history, self.reader().await.read_to_end().await)
     }
