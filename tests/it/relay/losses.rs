@@ -1,4 +1,5 @@
-//! Ordinary operations that must not lose an event.
+//! The submodules test that ordinary operations, such as migrations, failovers and retention, lose no events.
+//! This module has their shared helpers. The relays print to standard output, and a payload identifies each event.
 //!
 //! These tests observe only commands, outbox rows and delivered events, so they hold for any format of the stored state.
 
@@ -13,12 +14,14 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Relay, Settings, Sql, wait_until, wait_while_moving};
 
-/// The columns of every table here except `id`. Rows are old enough for [`clean`] from the start.
+/// The columns that all tables here have, except `id`. New rows are already old enough for [`try_clean`] to delete.
 const COLUMNS: &str = "aggregate_type text DEFAULT 'order', aggregate_id text NOT NULL DEFAULT 'a',
     type text DEFAULT 'happened', payload text, created_at timestamptz DEFAULT now() - interval '2 days'";
 const UUID: &str = "id uuid PRIMARY KEY DEFAULT gen_random_uuid()";
+/// The columns that allow the relay to poll or backfill a table without a status column.
 const POLLABLE: &str = "seq bigserial, xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 
+/// Returns the settings for one entry of `tables`. `mode` is `wal`, or `table` for polling.
 fn settings(database: &Database, mode: &str, table: Value) -> Settings {
     Settings::stdout(database)
         .with("source.postgres.mode", mode)
@@ -34,8 +37,9 @@ async fn insert(sql: &Sql, table: &str, payload: &str) {
     sql.run(&format!("INSERT INTO {table} (payload) VALUES ('{payload}')")).await;
 }
 
-async fn count(database: &Database, rows: &str) -> usize {
-    let count = database.sql().value(&format!("SELECT count(*) FROM {rows}")).await;
+/// Counts the rows of `from_clause`, which is a table name with an optional `WHERE` clause.
+async fn count(database: &Database, from_clause: &str) -> usize {
+    let count = database.sql().value(&format!("SELECT count(*) FROM {from_clause}")).await;
     count.unwrap().parse().unwrap()
 }
 
@@ -45,12 +49,13 @@ fn is_delivered(relay: &Relay, payload: &str) -> bool {
 
 async fn wait_delivered(relay: &Relay, payload: &str) {
     wait_while_moving(&format!("event `{payload:.20}`"), async || {
+        // `Err` carries the progress so far. The wait times out only if that stops changing.
         if is_delivered(relay, payload) { Ok(()) } else { Err(relay.printed().len()) }
     })
     .await;
 }
 
-/// Runs `clean` as an administrator, and returns whether it succeeded.
+/// Runs `pgoutbox clean` as an administrator to delete processed rows older than a day, and returns whether it succeeded.
 fn clean(database: &Database, settings: &Settings) -> bool {
     let settings = settings.clone().with("source.postgres.url", database.admin_url());
     Relay::command(&settings, "clean", &["--keep", "1d"]).status.success()

@@ -1,5 +1,8 @@
-//! One bad event stops nobody: it waits with the later events of its ordering key, is parked with them in
-//! `pgoutbox.parked`, and they are sent in their order once they can be.
+//! The submodules test parking: an undeliverable event and the later events of its ordering key are stored in
+//! `pgoutbox.parked` while other keys continue, and are delivered in order once that is possible.
+//!
+//! This module has their shared fixture. Each event is identified by the number `n` in its payload, and goes to the topic
+//! whose name consists of the test's unique prefix and the aggregate type as a suffix.
 
 mod keys;
 mod destinations;
@@ -27,13 +30,13 @@ use crate::support::{
     Database, Reader, Record, Relay, Server, Settings, Topics, first_texts, kafka_brokers,
 };
 
-/// A topic with this setting takes nothing: no event is that young.
+/// A topic with this setting rejects every event, because each timestamp is in the past.
 const REFUSES: [(&str, &str); 1] = [("message.timestamp.before.max.ms", "0")];
 
-/// A topic with this setting takes everything but what [`Scene::write_big`] writes.
+/// A topic with this setting rejects the events of [`Fixture::write_large_event`], and accepts smaller ones.
 const TAKES_SMALL: [(&str, &str); 1] = [("max.message.bytes", "2000")];
 
-/// Orders and refunds, with a topic of one partition each, and all of Kafka's defaults.
+/// An initialized outbox and its topics, by default `order` and `refund`, which start with Kafka's default settings.
 struct Scene {
     settings: Settings,
     reader: Reader,
@@ -42,22 +45,28 @@ struct Scene {
 }
 
 impl Scene {
-    async fn new(server: Server, hint: &str) -> Self {
-        Self::with_topics(server, hint, &kafka_brokers(), &["order", "refund"]).await
+    async fn new(server: Server, name_hint: &str) -> Self {
+        Self::with_topics(server, name_hint, &kafka_brokers(), &["order", "refund"]).await
     }
 
-    /// The relay parks events and retries them within seconds.
-    async fn with_short_waits(server: Server, hint: &str) -> Self {
-        let scene = Self::new(server, hint).await;
-        Self { settings: scene.settings.with_short_waits(), ..scene }
+    /// Creates a fixture whose relay parks events and retries them within seconds.
+    async fn with_short_waits(server: Server, name_hint: &str) -> Self {
+        let fixture = Self::new(server, name_hint).await;
+        Self { settings: fixture.settings.with_short_waits(), ..fixture }
     }
 
-    async fn with_topics(server: Server, hint: &str, brokers: &str, words: &[&str]) -> Self {
-        let database = Database::create(server, hint).await;
+    async fn with_topics(
+        server: Server,
+        name_hint: &str,
+        brokers: &str,
+        topic_suffixes: &[&str],
+    ) -> Self {
+        let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
-        let topics = Topics::new(brokers, hint);
-        for word in words {
-            topics.create(word, 1, 1, &[]).await;
+        let topics = Topics::new(brokers, name_hint);
+        for topic_suffix in topic_suffixes {
+            // The topic has 1 partition and a replication factor of 1.
+            topics.create(topic_suffix, 1, 1, &[]).await;
         }
         let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
@@ -66,33 +75,40 @@ impl Scene {
     }
 
     /// Commits events of one key in one transaction.
-    async fn write(&self, kind: &str, key: &str, numbers: RangeInclusive<u32>) {
-        self.write_sized(kind, key, numbers, 0).await;
+    async fn write(&self, aggregate_type: &str, key: &str, numbers: RangeInclusive<u32>) {
+        self.write_sized(aggregate_type, key, numbers, 0).await;
     }
 
-    /// Commits an event that [`TAKES_SMALL`] is too small for.
-    async fn write_big(&self, kind: &str, key: &str, n: u32) {
-        self.write_sized(kind, key, n..=n, 3000).await;
+    /// Commits event number `n`, with a payload that exceeds the limit of [`REJECT_LARGE_EVENTS`].
+    async fn write_big(&self, aggregate_type: &str, key: &str, n: u32) {
+        self.write_sized(aggregate_type, key, n..=n, 3000).await;
     }
 
-    async fn write_sized(&self, kind: &str, key: &str, numbers: RangeInclusive<u32>, size: usize) {
+    async fn write_sized(
+        &self,
+        aggregate_type: &str,
+        key: &str,
+        numbers: RangeInclusive<u32>,
+        padding_bytes: usize,
+    ) {
         let (first, last) = numbers.into_inner();
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             SELECT '{kind}', '{key}', 'happened', jsonb_build_object('n', n, 'p', repeat('p', {size}))
+             SELECT '{aggregate_type}', '{key}', 'happened', jsonb_build_object('n', n, 'p', repeat('p', {padding_bytes}))
              FROM generate_series({first}, {last}) n"
         );
         self.database.sql().run(&insert).await;
     }
 
-    /// Waits until the first copies in a topic are these, in this order.
-    fn reads(&mut self, word: &str, numbers: impl IntoIterator<Item = u32>) {
-        let topic = self.topics.name(word);
+    /// Waits for the events with these numbers, and asserts that the topic has exactly those in order, ignoring duplicates.
+    fn reads(&mut self, topic_suffix: &str, numbers: impl IntoIterator<Item = u32>) {
+        let topic = self.topics.name(topic_suffix);
         let numbers: Vec<u32> = numbers.into_iter().collect();
-        let what = format!("{} events of {topic}", numbers.len());
+        let description = format!("{} events of {topic}", numbers.len());
+
         let mut seen = 0;
         let mut ids = HashSet::new();
-        let records = self.reader.read_until(&what, |all| {
+        let records = self.reader.read_until(&description, |all| {
             let new = all[seen..].iter().filter(|record| record.topic == topic);
             ids.extend(new.map(|record| record.header("id").unwrap().to_owned()));
             seen = all.len();
@@ -101,26 +117,26 @@ impl Scene {
         assert_eq!(in_topic(records, &topic), numbers, "in {topic}");
     }
 
-    /// First copies that are in a topic now.
-    fn has(&mut self, word: &str) -> Vec<u32> {
-        let topic = self.topics.name(word);
+    /// Returns the numbers of the events that are in the topic now, without duplicates.
+    fn has(&mut self, topic_suffix: &str) -> Vec<u32> {
+        let topic = self.topics.name(topic_suffix);
         in_topic(self.reader.read_to_end(), &topic)
     }
 
-    /// Waits until the position has passed everything that is written so far.
+    /// Waits until the relay has confirmed everything written so far.
     async fn all_is_confirmed(&self) {
         let end = self.database.wal_end().await;
         self.database.wait_confirmed(end).await;
     }
 }
 
-/// Numbers of a topic's events, which has one partition, each once.
+/// Returns the numbers of the events in `topic` in order, without duplicates. The topic must have one partition.
 fn in_topic(records: &[Record], topic: &str) -> Vec<u32> {
     let records: Vec<Record> = records.iter().filter(|it| it.topic == topic).cloned().collect();
     first_texts(&records).into_iter().map(number).collect()
 }
 
-/// The number that a payload names.
+/// Returns the member `n` of a JSON payload.
 fn number(payload: &str) -> u32 {
     let payload: Value = serde_json::from_str(payload).unwrap();
     payload["n"].as_u64().unwrap().try_into().unwrap()

@@ -1,23 +1,25 @@
-//! An outbox that has nothing to say.
+//! Tests that the slot keeps advancing while the outbox is idle and another table is written continuously.
 
 use super::Scene;
 use crate::support::{Relay, Server};
 
 on_postgres!(an_idle_outbox_is_confirmed_while_others_write_without_a_pause);
 
-/// Positions come faster than the catalogue can be looked at: those in between count all the same.
+/// The relay confirms a position only after it has checked the publication in the catalog. New positions arrive faster
+/// than those checks complete, which must not keep it from confirming the earlier ones.
 async fn an_idle_outbox_is_confirmed_while_others_write_without_a_pause(server: Server) {
-    let scene = Scene::new(server, "idle").await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    let busy = scene.database.connect().await;
+    let fixture = Scene::new(server, "idle").await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let busy = fixture.database.connect().await;
     busy.run("CREATE TABLE busy (x int)").await;
     let writing = tokio::spawn(async move {
         loop {
             busy.run("INSERT INTO busy VALUES (1)").await;
         }
     });
+
     for _ in 0..3 {
-        scene.confirmed().await;
+        fixture.confirmed().await;
     }
     assert!(!writing.is_finished());
     writing.abort();

@@ -1,4 +1,4 @@
-//! `max_rate`.
+//! Tests that `max_rate` limits the number of events that the relay delivers per second.
 
 use serde_json::json;
 use tokio::time::Instant;
@@ -8,30 +8,33 @@ use crate::support::{Reader, Relay, Server, first_texts, wait_until};
 
 on_postgres!(a_backlog_goes_out_no_faster_than_max_rate);
 
-/// The most that a limit of so many events a second lets through at once.
+/// How many events the rate limiter may release at once, at the rate of this test.
 const BURST: f64 = 3.0;
 
-/// Two hundred events wait for a relay that may send forty a second: whenever it is looked at, no
-/// more have gone than that; and all arrive in order.
+/// A relay that may send 40 events per second starts with a backlog of 200. No sample of its delivery count exceeds the
+/// limit, and all events arrive in order.
 async fn a_backlog_goes_out_no_faster_than_max_rate(server: Server) {
-    let scene = Scene::new(server, "rate").await;
-    scene.write(1..=200).await;
-    let begun = Instant::now();
-    let relay = Relay::start(&scene.settings.clone().with("max_rate", json!(40)));
+    let fixture = Scene::new(server, "rate").await;
+    fixture.write(1..=200).await;
+    let started_at = Instant::now();
+    let relay = Relay::start(&fixture.settings.clone().with("max_rate", json!(40)));
     wait_until("the limit to be named", async || {
         let status = relay.status().await?;
-        status["blocked_by"]["reason"].as_str().filter(|it| it.contains("max_rate")).map(drop)
+        let reason = status["blocked_by"]["reason"].as_str()?;
+        reason.contains("max_rate").then_some(())
     })
     .await;
+
     wait_until("all events", async || {
         let delivered = relay.metric("pgoutbox_events_delivered_total", &[]).await?;
-        // Counted from before the start: a slow machine only makes this easier.
-        let most = begun.elapsed().as_secs_f64() * 40.0 + BURST;
-        assert!(delivered <= most, "{delivered} events of at most {most}");
+        // The clock started before the relay, so a slow machine cannot make this assertion fail.
+        let allowed = started_at.elapsed().as_secs_f64() * 40.0 + BURST;
+        assert!(delivered <= allowed, "{delivered} events of at most {allowed}");
         (delivered >= 200.0).then_some(())
     })
     .await;
-    let mut reader = Reader::new(&scene.topics);
+
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_count(200);
     assert_eq!(first_texts(reader.records()), payloads(1..=200));
 }

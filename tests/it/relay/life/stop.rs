@@ -1,4 +1,5 @@
-//! A stop that is asked for.
+//! Tests the graceful stop on SIGTERM or SIGINT. The relay finishes the current transaction, waits up to `grace_period`
+//! for acknowledgements, and confirms only what has been delivered.
 
 use std::time::Duration;
 
@@ -18,37 +19,38 @@ on_postgres!(
     a_stop_without_a_broker_ends_in_time_and_says_what_is_sent_again
 );
 
-/// SIGTERM and SIGINT wait for acknowledgements and confirm them: a restart repeats nothing.
+/// The relay waits for its acknowledgements and confirms them before it exits, so a restart causes no duplicates.
 async fn a_stop_under_load_leaves_nothing_to_send_twice(server: Server) {
-    let scene = Scene::new(server, "stop").await;
+    let fixture = Scene::new(server, "stop").await;
     let workload = Workload::endless();
-    let load = workload.start(&scene.database).await;
-    let mut reader = Reader::new(&scene.topics);
+    let load = workload.start(&fixture.database).await;
+    let mut reader = Reader::new(&fixture.topics);
     for signal in ["TERM", "INT", "TERM"] {
-        let mut relay = Relay::streaming(&scene.settings).await;
+        let mut relay = Relay::streaming(&fixture.settings).await;
         reader.read_count(reader.records().len() + 200);
         relay.signal(signal);
         assert_eq!(relay.wait_exit().await.code(), Some(0));
     }
+
     let history = load.stop().await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    let report = judge_topics(&history, read_all(&history, &mut reader), &scene.topics);
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let report = judge_topics(&history, read_all(&history, &mut reader), &fixture.topics);
     report.assert_clean();
     assert_eq!(report.duplicates, 0);
 }
 
-/// What was read in one piece with the open transaction's end is not sent any more, and so nothing past it
-/// is confirmed, however idle the server is.
+/// The stopping relay finishes a transaction of 3,000 events. It may read the next transaction in the same batch as that
+/// commit, but does not send it, and so must not confirm it even though the server is idle.
 async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(server: Server) {
     let database = Database::create(server, "within").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
-    for numbers in ["1, 3000", "3001, 3001"] {
+    for series_bounds in ["1, 3000", "3001, 3001"] {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
              SELECT 'order', 'a', 'happened', json_build_object('n', n)
-             FROM generate_series({numbers}) n"
+             FROM generate_series({series_bounds}) n"
         );
         database.sql().run(&insert).await;
     }
@@ -57,37 +59,41 @@ async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(serve
     let mut relay = Relay::start(&slow.with("source.postgres.window", json!({"events": 10})));
     relay.wait_printed(1).await;
     assert_eq!(relay.terminate().await.code(), Some(0));
+    // This waits until all output of the process has been collected.
     relay.whole_log();
     assert_eq!(relay.printed().len(), 3000);
+
     let mut relay = Relay::start(&settings);
     assert_eq!(relay.wait_printed(1).await.len(), 1);
 }
 
-/// A broker that acknowledges nothing: the stop ends with the grace period and says how many events
-/// will be sent again; a second signal does not even wait for that; and nothing is lost.
+/// While the only broker hangs, a stop ends after the grace period and logs how many events will be redelivered. A second
+/// signal ends the relay immediately. Neither loses an event.
 async fn a_stop_without_a_broker_ends_in_time_and_says_what_is_sent_again(server: Server) {
     let kafka = PrivateKafka::lent().await;
     let topics = Topics::new(&kafka.brokers(), "grace");
-    let scene = Scene::with(Database::create(server, "grace").await, topics).await;
+    let fixture = Scene::with(Database::create(server, "grace").await, topics).await;
 
-    let patient = scene.settings.clone().with("grace_period", "2s");
-    let mut relay = Relay::streaming(&patient).await;
+    let short_grace = fixture.settings.clone().with("grace_period", "2s");
+    let mut relay = Relay::streaming(&short_grace).await;
     kafka.signal(0, "STOP");
-    scene.write(1..=3).await;
+    fixture.write(1..=3).await;
     received(&relay, 3.0).await;
+
     let begin = Instant::now();
     relay.signal("TERM");
     assert_eq!(relay.wait_exit().await.code(), Some(0));
     let took = begin.elapsed();
     assert!(took >= Duration::from_secs(2), "gave up after {took:?}");
     let log = relay.whole_log();
+    // The log field `again` counts the events that will be redelivered.
     assert!(log.contains("\"again\":3"), "{log}");
 
-    // The broker must be there for the start alone.
+    // Resume the broker only for as long as the next relay needs to start.
     kafka.signal(0, "CONT");
-    let mut relay = Relay::streaming(&scene.settings).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
     kafka.signal(0, "STOP");
-    scene.write(4..=4).await;
+    fixture.write(4..=4).await;
     // Without an unacknowledged event, the relay would exit at once.
     let has_read_all =
         |status: &Value| status["events_received"].as_u64().is_some_and(|count| count >= 4);
@@ -96,12 +102,12 @@ async fn a_stop_without_a_broker_ends_in_time_and_says_what_is_sent_again(server
     relay.wait_state("stopping").await;
     assert_state(&relay, "stopping", 503).await;
     relay.signal("INT");
-    // 0 would be the end of the grace period.
+    // Exit code 1 shows that the second signal ended the relay. After the grace period, the code would be 0.
     assert_eq!(relay.wait_exit().await.code(), Some(1));
 
     kafka.signal(0, "CONT");
-    let _relay = Relay::streaming(&scene.settings).await;
-    let mut reader = Reader::new(&scene.topics);
+    let _relay = Relay::streaming(&fixture.settings).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_until("all events", |all| first_texts(all).len() == 4);
     assert_eq!(first_texts(reader.records()), payloads(1..=4));
 }
@@ -110,19 +116,22 @@ async fn received(relay: &Relay, events: f64) {
     super::wait_metric(relay, "pgoutbox_events_received_total", &[], events).await;
 }
 
-/// The rest of it never comes, so there is nothing to wait for; and nobody is told that all is confirmed.
+/// A renamed payload column halts the relay within a transaction, whose commit it therefore never reaches. The relay must
+/// stop without waiting for it, and must log that the transaction is unfinished.
 async fn a_stop_does_not_wait_for_a_transaction_that_cannot_be_read(server: Server) {
-    let scene = Scene::new(server, "within").await;
-    let patient = scene.settings.clone().with("grace_period", "1h");
-    let mut relay = Relay::streaming(&patient).await;
-    let sql = scene.database.sql();
+    let fixture = Scene::new(server, "within").await;
+    let long_grace = fixture.settings.clone().with("grace_period", "1h");
+    let mut relay = Relay::streaming(&long_grace).await;
+
+    let sql = fixture.database.sql();
     sql.run("BEGIN").await;
-    scene.write(1..=1).await;
+    fixture.write(1..=1).await;
     sql.run("ALTER TABLE outbox RENAME payload TO body").await;
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, body)
                   VALUES ('order', 'a', 'happened', '{}')";
     sql.run(insert).await;
     sql.run("COMMIT").await;
+
     // The publication check may halt the relay before the transaction arrives.
     received(&relay, 1.0).await;
     relay.wait_state("halted").await;

@@ -1,4 +1,5 @@
-//! Polling by a status column.
+//! Tests that polling by a status column neither skips nor deletes an undelivered row. The mode `table` selects polling,
+//! and the setting `mark` names the status column.
 
 use super::*;
 use crate::support::{Refusal, Server, typed};
@@ -9,6 +10,7 @@ on_postgres!(
     rows_that_share_an_id_are_all_delivered,
 );
 
+/// By default, NULL means unprocessed, so every row of a column that defaults to `false` would count as processed.
 async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server: Server) {
     for definition in ["boolean NOT NULL DEFAULT false", "boolean DEFAULT false"] {
         let database = Database::create(server, "nevernull").await;
@@ -17,18 +19,23 @@ async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server
             .run(&format!("CREATE TABLE outbox ({UUID}, {COLUMNS}, published {definition})"))
             .await;
         insert(database.sql(), "outbox", "unsent").await;
+
         let wrong =
             settings(&database, "table", json!({"table": "public.outbox", "mark": "published"}));
         assert!(
             !Relay::command(&wrong, "init", &["--url", &database.admin_url()]).status.success()
         );
+        // The relay must exit with code 1, and with an error that contains the given words.
         let refusal = Refusal::of(&wrong, &[]).await.says(1, &["`published`"]);
 
-        let mut table: Value = serde_saphyr::from_str(&typed(&refusal.fix).pop().unwrap()).unwrap();
+        // The last code span of the fix is the corrected `mark` setting, in YAML.
+        let fix_yaml = typed(&refusal.fix).pop().unwrap();
+        let mut table: Value = serde_saphyr::from_str(&fix_yaml).unwrap();
         table["table"] = json!("public.outbox");
         let fixed = settings(&database, "table", table);
         Relay::init(&fixed, &database.admin_url());
-        // The stored status column decides, not the configured one.
+
+        // `clean` uses the status column definition that `init` stored, so it keeps the row even with the wrong settings.
         assert!(clean(&database, &wrong));
         assert_eq!(count(&database, "outbox").await, 1);
         wait_delivered(&Relay::streaming(&fixed).await, "unsent").await;
@@ -45,28 +52,35 @@ async fn rows_with_an_unknown_status_are_not_cleaned(server: Server) {
     let mark = json!({"column": "status", "unsent": "new", "sent": "sent"});
     let settings = settings(&database, "table", json!({"table": "public.outbox", "mark": mark}));
     let _relay = start(&database, &settings).await;
+    // Neither status is one of the two configured values.
     sql.run("INSERT INTO outbox (status) VALUES ('NEW'), (NULL)").await;
     clean_past_now(&database, &settings, "outbox").await;
     assert_eq!(count(&database, "outbox").await, 2);
 }
 
+/// Marking one row must not mark the others with its ID, whichever unique key the table has, if any.
 async fn rows_that_share_an_id_are_all_delivered(server: Server) {
-    for key in [", PRIMARY KEY (aggregate_id, id)", ", UNIQUE (aggregate_id, created_at)", ""] {
+    for constraint in
+        [", PRIMARY KEY (aggregate_id, id)", ", UNIQUE (aggregate_id, created_at)", ""]
+    {
         let database = Database::create(server, "sharedid").await;
         let sql = database.sql();
-        sql.run(&format!("CREATE TABLE outbox (id int, {COLUMNS}, processed_at timestamptz(0) DEFAULT NULL {key}); ALTER TABLE outbox ALTER created_at SET NOT NULL")).await;
+        sql.run(&format!("CREATE TABLE outbox (id int, {COLUMNS}, processed_at timestamptz(0) DEFAULT NULL {constraint}); ALTER TABLE outbox ALTER created_at SET NOT NULL")).await;
+        // The relay detects `processed_at` as the status column by its name.
         let settings = settings(&database, "table", json!("public.outbox"));
         let mut relay = start(&database, &settings).await;
-        // More rows than one page has.
+
+        // All 5,100 rows have the ID 1, and they do not fit into one page of the poller.
         sql.run("INSERT INTO outbox (id, aggregate_id, payload) SELECT 1, n, n FROM generate_series(1, 5100) AS n").await;
         wait_until("every row to be marked", async || {
             (count(&database, "outbox WHERE processed_at IS NULL").await == 0).then_some(())
         })
         .await;
+
         let printed = relay.wait_printed(5100).await;
         let mut numbers: Vec<u32> =
             printed.iter().map(|line| line["payload"].as_str().unwrap().parse().unwrap()).collect();
         numbers.sort_unstable();
-        assert!(numbers.into_iter().eq(1..=5100), "{key}");
+        assert!(numbers.into_iter().eq(1..=5100), "{constraint}");
     }
 }

@@ -1,4 +1,5 @@
-//! A tenant's table is unreadable during a migration while the other tenants continue.
+//! Tests polling of one table per tenant, selected by a name pattern. A table that is unreadable during a migration, or
+//! that starts to match the pattern later, must lose no events while the other tables advance.
 
 use super::*;
 use crate::support::{PrivatePostgres, Server};
@@ -22,7 +23,9 @@ async fn a_tenant_with_a_renamed_column_loses_nothing(server: Server) {
     .await;
 }
 
-async fn migrate(server: Server, begin: &str, end: &str) {
+/// Asserts that an event in `tenant_b` survives retention and is delivered after a migration, during which only
+/// `tenant_a` advances. `begin_sql` makes `tenant_b` unreadable, and `end_sql` restores it.
+async fn migrate(server: Server, begin_sql: &str, end_sql: &str) {
     // On the shared server, an open migration would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "migration").await;
@@ -34,15 +37,17 @@ async fn migrate(server: Server, begin: &str, end: &str) {
     }
     let settings = settings(&database, "table", json!("public.tenant_*"));
     Relay::init(&settings, &database.admin_url());
+
     insert(sql, "tenant_b", "before").await;
-    migration.run(begin).await;
+    migration.run(begin_sql).await;
     let mut relay = Relay::streaming(&settings).await;
     for payload in ["one", "two"] {
         insert(sql, "tenant_a", payload).await;
         wait_delivered(&relay, payload).await;
     }
     assert!(relay.terminate().await.success());
-    migration.run(end).await;
+
+    migration.run(end_sql).await;
     assert!(clean(&database, &settings));
     assert_eq!(count(&database, "tenant_b").await, 1);
 
@@ -57,9 +62,12 @@ async fn a_table_renamed_into_the_pattern_is_read_from_its_first_row(server: Ser
     }
     sql.run(&format!("GRANT SELECT ON staged TO {}", database.name())).await;
     let relay = start(&database, &settings(&database, "table", json!("public.tenant_*"))).await;
+
+    // The relay's progress passes the row `seed` before its table matches the pattern.
     insert(sql, "staged", "seed").await;
     insert(sql, "tenant_a", "other").await;
     wait_delivered(&relay, "other").await;
+
     sql.run("ALTER TABLE staged RENAME TO tenant_b").await;
     insert(sql, "tenant_b", "next").await;
     wait_delivered(&relay, "next").await;

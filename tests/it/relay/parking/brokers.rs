@@ -1,4 +1,5 @@
-//! One relay, two brokers: while one is away, its events are parked, and the other's flow.
+//! Tests parking during a broker outage. If another sink is available, the relay parks the unavailable broker's events
+//! and keeps delivering the others. Otherwise, it leaves the events in the WAL.
 
 use serde_json::{Value, json};
 
@@ -18,108 +19,123 @@ on_postgres!(
 
 async fn kafka_may_be_away_while_rabbitmq_flows(version: RabbitVersion) {
     let mut kafka = PrivateKafka::lent().await;
-    let scene = Scene::new(version, &kafka.brokers(), Rabbit::create(version, "kafka")).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let load = scene.workload().start(&scene.database).await;
-    let mut messages = scene.messages().await;
-    messages.read_count(50).await;
+    let fixture = Scene::new(version, &kafka.brokers(), Rabbit::create(version, "kafka")).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let load = fixture.workload().start(&fixture.database).await;
+    let mut rabbit_reader = fixture.messages().await;
+    rabbit_reader.read_count(50).await;
+
+    // Kill the only Kafka broker. The orders are parked, and the payments keep arriving.
     kafka.kill(0);
-    parks(&mut relay, &scene.database, 50).await;
-    let seen = messages.read_to_end().await.len();
-    messages.read_count(seen + 100).await;
+    parks(&mut relay, &fixture.database, 50).await;
+    let seen = rabbit_reader.read_to_end().await.len();
+    rabbit_reader.read_count(seen + 100).await;
     assert_eq!(relay.state().await.as_deref(), Some("streaming"));
+
+    // A relay that starts during the outage delivers payments too.
     relay.kill();
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let seen = messages.read_to_end().await.len();
-    messages.read_count(seen + 100).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let seen = rabbit_reader.read_to_end().await.len();
+    rabbit_reader.read_count(seen + 100).await;
 
     kafka.start_again(0).await;
     drains(&mut relay).await;
-    scene.judge(&load.stop().await, &mut messages).await;
+    fixture.judge(&load.stop().await, &mut rabbit_reader).await;
 }
 
 async fn rabbitmq_may_be_away_while_kafka_flows(version: RabbitVersion) {
     let mut broker = PrivateRabbit::lent(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "rabbit");
-    let scene = Scene::new(version, &kafka_brokers(), rabbit).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let load = scene.workload().start(&scene.database).await;
-    let mut reader = Reader::new(&scene.topics);
+    let fixture = Scene::new(version, &kafka_brokers(), rabbit).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let load = fixture.workload().start(&fixture.database).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_count(50);
+
+    // Without RabbitMQ, the payments are parked, and the orders keep arriving.
     broker.kill();
-    parks(&mut relay, &scene.database, 50).await;
+    parks(&mut relay, &fixture.database, 50).await;
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 100);
     assert_eq!(relay.state().await.as_deref(), Some("streaming"));
+
+    // A relay that starts during the outage delivers orders too.
     relay.kill();
-    let mut relay = Relay::streaming(&scene.settings).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 100);
 
     broker.start_again().await;
     drains(&mut relay).await;
-    let mut messages = scene.messages().await;
-    scene.judge(&load.stop().await, &mut messages).await;
+    let mut rabbit_reader = fixture.messages().await;
+    fixture.judge(&load.stop().await, &mut rabbit_reader).await;
 }
 
-/// Nothing could move that what waits would stop, however full the window is.
+/// With its only sink unavailable, the relay parks nothing even when the window is full, because that would unblock no event.
 async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
     let mut kafka = PrivateKafka::lent().await;
     let database = Database::create(server, "alone").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "alone");
+    // The topic has 1 partition and a replication factor of 1.
     topics.create("order", 1, 1, &[]).await;
     let settings =
         Settings::new(&database, &topics).with("source.postgres.window", json!({"events": 20}));
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
     kafka.kill(0);
     for n in 0..50 {
         database.insert("order", "a", n).await;
     }
     relay.wait_state("blocked").await;
-    let is_full = |it: &Value| it["window_events"].as_u64() >= Some(20);
+    let is_full =
+        |status: &Value| status["window_events"].as_u64().is_some_and(|count| count >= 20);
     relay.wait_status("a full window", is_full).await;
-    // Longer than an event waits in memory beside others that flow.
+    // Three status updates take longer than the relay would hold an event before parking it.
     database.over_replies(3, async |_| {}).await;
     assert!(database.parked("parked").await.is_empty());
+
     kafka.start_again(0).await;
     assert_eq!(Reader::new(&topics).read_count(50).len(), 50);
 }
 
 async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Server) {
     let mut kafka = PrivateKafka::lent().await;
-    let scene = super::Scene::with_topics(server, "once", &kafka.brokers(), &["order"]).await;
+    let fixture = super::Scene::with_topics(server, "once", &kafka.brokers(), &["order"]).await;
     let orders = json!({
-        "match": {"aggregate_type": "order"}, "sink": "events", "topic": scene.topics.name("order"),
+        "match": {"aggregate_type": "order"}, "sink": "events", "topic": fixture.topics.name("order"),
     });
-    let settings = scene
+    // A second, available sink makes the relay park during the outage.
+    let settings = fixture
         .settings
         .clone()
         .with("sinks.other", json!({"stdout": {}}))
         .with("routes", json!([orders, {"sink": "other"}]))
         .with("source.postgres.window", json!({"events": 40}));
     let mut relay = Relay::streaming(&settings).await;
-    scene.write("order", "a", 0..=0).await;
-    scene.all_is_confirmed().await;
+    fixture.write("order", "a", 0..=0).await;
+    fixture.all_is_confirmed().await;
+
     kafka.kill(0);
     relay.wait_status("a lost connection", |it| it["sinks"][0]["connected"] == false).await;
-    scene.write("order", "a", 1..=30).await;
-    scene.database.wait_parked(1..=30).await;
+    fixture.write("order", "a", 1..=30).await;
+    fixture.database.wait_parked(1..=30).await;
 
-    let id = scene.database.id(7).await;
+    let id = fixture.database.id(7).await;
     let skipped = run_parked(&settings, &["skip", "--id", &id, "--reason", "a test"]);
     assert!(skipped.status.success() && skipped.stderr.is_empty(), "{skipped:?}");
     kafka.start_again(0).await;
-    scene.database.wait_parked([]).await;
+    // Wait until no event is parked.
+    fixture.database.wait_parked([]).await;
     // A consumer that was idle during the outage may not reconnect.
-    let mut reader = Reader::new(&scene.topics);
+    let mut reader = Reader::new(&fixture.topics);
     let records = reader.read_to_end();
     let numbers: Vec<u32> = records.iter().map(|record| number(record.text())).collect();
     assert_eq!(numbers, Vec::from_iter((0..=30).filter(|n| *n != 7)));
 }
 
-/// Orders go to Kafka, payments to RabbitMQ.
+/// An outbox whose orders go to Kafka, and whose payments go to RabbitMQ.
 struct Scene {
     settings: Settings,
     database: Database,
@@ -141,7 +157,7 @@ impl Scene {
         let settings = Settings::new(&database, &topics)
             .with("sinks.tasks", json!({"rabbitmq": {"url": rabbit.relay_url()}}))
             .with("routes", routes)
-            // Events make way for others once half of it is full.
+            // Held events are parked as soon as they fill half of the window.
             .with("source.postgres.window", json!({"events": 200}));
         Relay::init(&settings, &database.admin_url());
         Self { settings, database, topics, rabbit }
@@ -155,11 +171,12 @@ impl Scene {
         RabbitReader::new(&self.rabbit, &["payment"]).await
     }
 
-    async fn judge(&self, history: &crate::checker::History, messages: &mut RabbitReader) {
+    /// Waits for all committed events in `history`, and asserts that both brokers have theirs in order.
+    async fn judge(&self, history: &crate::checker::History, rabbit_reader: &mut RabbitReader) {
         let orders = history.of_type("order");
         let payments = history.of_type("payment");
         let mut reader = Reader::new(&self.topics);
         judge_topics(&orders, read_all(&orders, &mut reader), &self.topics).assert_clean();
-        judge_queues(&payments, read_queues(&payments, messages).await).assert_clean();
+        judge_queues(&payments, read_queues(&payments, rabbit_reader).await).assert_clean();
     }
 }
