@@ -1,5 +1,5 @@
-//! A destination that takes nothing, under load, beside one that is well: its events are parked, and arrive in order
-//! once it takes them, while new ones come.
+//! Tests that a failing topic or queue does not block a healthy one. Its events are parked, and arrive in order after it
+//! recovers, while new events keep being written. Other parking tests share the two wait helpers near the end.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ on_rabbitmq!(
     a_rejected_probe_is_retried,
 );
 
-/// One keeps flowing, the other does not.
+// These are aggregate types, and also the names of their topics, queues and routing keys.
 const WELL: &str = "order";
 const ILL: &str = "payment";
 
@@ -34,15 +34,18 @@ async fn a_topic_that_is_forbidden_holds_up_no_other(server: Server) {
     let database = Database::create(server, "forbidden").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "forbidden");
-    for word in [WELL, ILL] {
-        topics.create(word, 2, 1, &[]).await;
+    for aggregate_type in [WELL, ILL] {
+        // The topic has 2 partitions and a replication factor of 1.
+        topics.create(aggregate_type, 2, 1, &[]).await;
     }
-    let acl = |change: &[&str], word: &str| {
-        let whom = ["--allow-principal", "User:relay", "--operation", "Write"];
-        kafka.acl(&[change, &whom, &["--topic", &topics.name(word)]].concat());
+
+    let change_write_acl = |change: &[&str], aggregate_type: &str| {
+        let permission = ["--allow-principal", "User:relay", "--operation", "Write"];
+        kafka.acl(&[change, &permission, &["--topic", &topics.name(aggregate_type)]].concat());
     };
-    acl(&["--add"], WELL);
-    acl(&["--add"], ILL);
+    change_write_acl(&["--add"], WELL);
+    change_write_acl(&["--add"], ILL);
+
     let mut settings = Settings::new(&database, &topics)
         .with("sinks.events.kafka.brokers", vec![kafka.sasl_brokers()]);
     for (name, value) in PrivateKafka::sasl_properties() {
@@ -51,40 +54,43 @@ async fn a_topic_that_is_forbidden_holds_up_no_other(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    // Retries are timed, so the number of refusals per event depends on the pace.
+    // Keep the write rate constant. Retries run on a timer, so the number of rejections per event depends on that rate.
     let load = Workload { slows_down: false, ..workload() }.start(&database).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(100);
-    acl(&["--remove", "--force"], ILL);
+
+    change_write_acl(&["--remove", "--force"], ILL);
     parks(&mut relay, &database, 50).await;
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 200);
     let status = relay.status().await.unwrap();
     assert_eq!(status["state"], "streaming", "{status}");
+    // The status groups the waiting events by cause, and calls each group an obstacle.
     let obstacle = &status["parked"]["obstacles"][0];
     assert!(obstacle["destination"].as_str().unwrap().contains(&topics.name(ILL)), "{status}");
-    // Not each of its events costs a refusal.
-    let refused = relay.counter("pgoutbox_events_failed_total", &[]).await;
+    // Most events are parked without being sent to the broker first.
+    let rejections = relay.counter("pgoutbox_events_failed_total", &[]).await;
     let waiting = obstacle["events"].as_f64().unwrap();
-    assert!(refused < waiting / 2.0, "{refused} refusals for {waiting} events");
+    assert!(rejections < waiting / 2.0, "{rejections} refusals for {waiting} events");
 
-    acl(&["--add"], ILL);
+    change_write_acl(&["--add"], ILL);
     drains(&mut relay).await;
     let history = load.stop().await;
     judge_topics(&history, read_all(&history, &mut reader), &topics).assert_newest_last();
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// Each is refused for itself; there is no telling which will be next.
+/// The topic rejects individual events, so one rejection says nothing about the next event.
 async fn events_that_are_too_large_here_and_there_hold_up_no_other_key(server: Server) {
     let database = Database::create(server, "scattered").await;
     database.create_outbox().await;
     let topics = Topics::new(&crate::support::kafka_brokers(), "scattered");
-    // One in ten of a workload's payloads has more.
+    // About a tenth of the workload's events exceed this size limit.
     topics.create(WELL, 2, 1, &[("max.message.bytes", "650")]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
     let load = Workload { types: &[WELL], aggregates: 500, ..workload() }.start(&database).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(200);
@@ -93,6 +99,7 @@ async fn events_that_are_too_large_here_and_there_hold_up_no_other_key(server: S
     reader.read_count(seen + 200);
     assert_eq!(relay.state().await.as_deref(), Some("streaming"));
 
+    // An empty list restores the topic's default settings, so that it accepts every event.
     topics.configure(WELL, &[]).await;
     drains(&mut relay).await;
     let history = load.stop().await;
@@ -100,12 +107,12 @@ async fn events_that_are_too_large_here_and_there_hold_up_no_other_key(server: S
 }
 
 async fn a_queue_that_is_full_holds_up_no_other(version: RabbitVersion) {
-    // In two steps: set at once, they would drop what is in the queue.
+    // Set `overflow` first. If both were set together, RabbitMQ would drop the messages that are in the queue.
     let fill = |rabbit: &Rabbit| {
         rabbit.set_policy("full", ILL, json!({"overflow": "reject-publish"}));
         rabbit.set_policy("full", ILL, json!({"max-length": 0, "overflow": "reject-publish"}));
     };
-    // A quorum queue goes on refusing a channel whose policy has changed.
+    // Use a classic queue, because a quorum queue keeps rejecting an open channel's messages after the policy is removed.
     Queues::new(version, "full", QueueKind::Classic)
         .await
         .story(fill, |rabbit| rabbit.delete_policy("full"))
@@ -119,8 +126,8 @@ async fn a_binding_that_is_missing_holds_up_no_other(version: RabbitVersion) {
 }
 
 async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
-    let scene = Queues::new(version, "minority", QueueKind::Quorum).await;
-    scene.story(|rabbit| rabbit.lose_majority(ILL), |rabbit| rabbit.regain_majority(ILL)).await;
+    let fixture = Queues::new(version, "minority", QueueKind::Quorum).await;
+    fixture.story(|rabbit| rabbit.lose_majority(ILL), |rabbit| rabbit.regain_majority(ILL)).await;
 }
 
 async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
@@ -130,6 +137,8 @@ async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
         Queues::new(version, "outage", QueueKind::Quorum).await;
     let settings = settings.with("source.postgres.window", json!({"events": 10}));
     let mut relay = Relay::streaming(&settings).await;
+
+    // The failing queue's 30 events overflow the window. Parking them would not unblock anything yet.
     rabbit.lose_majority(ILL);
     for n in 0..30 {
         database.insert(ILL, "a", n).await;
@@ -139,6 +148,7 @@ async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
     assert_eq!(relay.get("/readyz").await.unwrap().0, 503);
     assert!(database.parked("parked").await.is_empty());
 
+    // The lookahead finds an event for the healthy queue, so the relay parks the others.
     database.insert(WELL, "b", 30).await;
     parks(&mut relay, &database, 30).await;
     relay.wait_state("streaming").await;
@@ -147,6 +157,7 @@ async fn an_outage_parks_nothing_until_a_queue_behind_the_full_window_accepts(
     drains(&mut relay).await;
 }
 
+/// Both queues are full, so the lookahead's probe of the second queue fails at first. It must probe again later.
 async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     let Queues { settings, database, rabbit } =
         Queues::new(version, "probe", QueueKind::Classic).await;
@@ -157,12 +168,13 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     let log_level = [("PGOUTBOX_LOG", "info,pgoutbox::relay::core::lookahead=debug")];
     let mut relay = Relay::start_with(&settings.with_short_waits(), &[], &log_level);
     relay.wait_state("streaming").await;
+
     for n in 0..30 {
         database.insert(ILL, "a", n).await;
     }
     relay.wait_for_log(&["reading ahead"]).await;
     database.insert(WELL, "b", 30).await;
-    // The probe's own attempts end before the queue recovers.
+    // Let the probe use up its own retries before the queue recovers.
     relay.wait_for_log(&["a probe was rejected", WELL]).await;
     assert_eq!(relay.state().await.as_deref(), Some("blocked"));
 
@@ -171,6 +183,7 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     relay.wait_state("streaming").await;
 }
 
+/// An initialized outbox, and a RabbitMQ queue for each aggregate type.
 struct Queues {
     settings: Settings,
     database: Database,
@@ -178,10 +191,10 @@ struct Queues {
 }
 
 impl Queues {
-    async fn new(version: RabbitVersion, hint: &str, kind: QueueKind) -> Self {
-        let database = Database::create(version.postgres(), hint).await;
+    async fn new(version: RabbitVersion, name_hint: &str, kind: QueueKind) -> Self {
+        let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;
-        let rabbit = Rabbit::create(version, hint);
+        let rabbit = Rabbit::create(version, name_hint);
         rabbit.create_layout(kind);
         let settings =
             Settings::rabbit(&database, &rabbit).with("sinks.tasks.rabbitmq.confirm_timeout", "2s");
@@ -189,12 +202,15 @@ impl Queues {
         Self { settings, database, rabbit }
     }
 
-    async fn story(&self, hurt: impl Fn(&Rabbit), mend: impl Fn(&Rabbit)) {
+    /// Breaks the [`FAILING`] queue under load, and asserts that its events are parked while [`HEALTHY`] keeps receiving.
+    /// After the repair, all events must arrive in order.
+    async fn story(&self, break_queue: impl Fn(&Rabbit), repair_queue: impl Fn(&Rabbit)) {
         let mut relay = Relay::streaming(&self.settings).await;
         let load = workload().start(&self.database).await;
         let mut orders = RabbitReader::new(&self.rabbit, &[WELL]).await;
         orders.read_count(50).await;
-        hurt(&self.rabbit);
+
+        break_queue(&self.rabbit);
         parks(&mut relay, &self.database, 50).await;
         let seen = orders.read_to_end().await.len();
         orders.read_count(seen + 100).await;
@@ -203,12 +219,12 @@ impl Queues {
         let destination = status["parked"]["obstacles"][0]["destination"].as_str().unwrap();
         assert!(destination.contains(ILL), "{status}");
 
-        mend(&self.rabbit);
+        repair_queue(&self.rabbit);
         drains(&mut relay).await;
         let history = load.stop().await;
         let payments = RabbitReader::new(&self.rabbit, &[ILL]).await;
-        for (word, mut reader) in [(WELL, orders), (ILL, payments)] {
-            let history: History = history.of_type(word);
+        for (aggregate_type, mut reader) in [(WELL, orders), (ILL, payments)] {
+            let history: History = history.of_type(aggregate_type);
             let messages = read_queues(&history, &mut reader).await;
             judge_queues(&history, messages).assert_newest_last();
         }
@@ -216,17 +232,19 @@ impl Queues {
     }
 }
 
-/// Waits until so many events are in the table, and the position has moved on since.
+/// Waits until at least `events` events are parked, and the relay has confirmed all WAL written up to then.
 pub(super) async fn parks(relay: &mut Relay, database: &Database, events: u64) {
-    let is_parked = |it: &Value| it["parked"]["events"].as_u64() >= Some(events);
+    let is_parked =
+        |status: &Value| status["parked"]["events"].as_u64().is_some_and(|count| count >= events);
     relay.wait_status(&format!("{events} parked events"), is_parked).await;
     let end = database.wal_end().await;
     database.wait_confirmed(end).await;
 }
 
-/// Waits until nothing is parked any more.
+/// Waits until no event is parked or held in memory.
 pub(super) async fn drains(relay: &mut Relay) {
-    let is_empty = |it: &Value| it["parked"]["events"] == 0 && it["parked"]["waiting"] == 0;
+    let is_empty =
+        |status: &Value| status["parked"]["events"] == 0 && status["parked"]["waiting"] == 0;
     relay.wait_status("an end of the parking", is_empty).await;
 }
 

@@ -1,4 +1,4 @@
-//! `mark` with the WAL as the source: a row that only waits does not count as sent.
+//! Tests that in WAL mode, the relay sets a row's status column when its event is delivered, not when it is parked.
 
 use serde_json::json;
 
@@ -8,31 +8,36 @@ use crate::support::{Relay, Server, wait_while_moving};
 on_postgres!(a_parked_row_gets_its_mark_once_it_is_sent);
 
 async fn a_parked_row_gets_its_mark_once_it_is_sent(server: Server) {
-    let mut scene = Scene::with_short_waits(server, "marks").await;
-    scene.database.sql().run("ALTER TABLE outbox ADD COLUMN processed_at timestamptz").await;
-    scene.topics.configure("order", &TAKES_SMALL).await;
+    let mut fixture = Scene::with_short_waits(server, "marks").await;
+    fixture.database.sql().run("ALTER TABLE outbox ADD COLUMN processed_at timestamptz").await;
+    fixture.topics.configure("order", &TAKES_SMALL).await;
     let tables = json!([{"table": "public.outbox", "mark": "processed_at"}]);
-    scene.settings = scene.settings.clone().with("source.postgres.tables", tables);
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.write_big("order", "a", 1).await;
-    scene.write("order", "a", 2..=2).await;
-    scene.write("order", "b", 3..=5).await;
-    wait_unmarked(&scene, "1,2").await;
-    scene.database.wait_parked([1, 2]).await;
+    fixture.settings = fixture.settings.clone().with("source.postgres.tables", tables);
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let _relay = Relay::streaming(&fixture.settings).await;
 
-    scene.topics.configure("order", &[]).await;
-    scene.reads("order", [3, 4, 5, 1, 2]);
-    scene.database.wait_parked([]).await;
-    scene.write("order", "b", 6..=6).await;
-    wait_unmarked(&scene, "").await;
+    // Event 1 is too large, and event 2 waits behind it.
+    fixture.write_big("order", "a", 1).await;
+    fixture.write("order", "a", 2..=2).await;
+    fixture.write("order", "b", 3..=5).await;
+    wait_unmarked(&fixture, "1,2").await;
+    fixture.database.wait_parked([1, 2]).await;
+
+    // An empty list restores the topic's default settings, so that it accepts every event.
+    fixture.topics.configure("order", &[]).await;
+    fixture.reads("order", [3, 4, 5, 1, 2]);
+    // Wait until no event is parked.
+    fixture.database.wait_parked([]).await;
+    fixture.write("order", "b", 6..=6).await;
+    wait_unmarked(&fixture, "").await;
 }
 
-async fn wait_unmarked(scene: &Scene, numbers: &str) {
+/// Waits until the unmarked rows are exactly those of the events in `numbers`, a comma-separated list.
+async fn wait_unmarked(fixture: &Scene, numbers: &str) {
     let query = "SELECT coalesce(string_agg(payload->>'n', ',' ORDER BY payload->>'n'), '')
                  FROM outbox WHERE processed_at IS NULL";
     wait_while_moving(&format!("only `{numbers}` to have no mark"), async || {
-        let unmarked = scene.database.sql().value(query).await.unwrap();
+        let unmarked = fixture.database.sql().value(query).await.unwrap();
         if unmarked == numbers { Ok(()) } else { Err(unmarked) }
     })
     .await;

@@ -1,4 +1,5 @@
-//! A key's live events wait until its delivered events have left the store, so that a crash cannot repeat an old one last.
+//! Tests that a key's new events wait until its delivered parked events have been deleted from `pgoutbox.parked`.
+//! Otherwise a crash would redeliver an old event after a newer one.
 
 use serde_json::json;
 
@@ -6,6 +7,7 @@ use crate::support::{Database, Relay, Server, Settings};
 
 on_postgres!(a_crash_before_a_removal_leaves_the_newest_event_last);
 
+/// The sabotage `return_early` sends new events without waiting for the deletion, which proves that the test can fail.
 async fn a_crash_before_a_removal_leaves_the_newest_event_last(server: Server) {
     let (correct, broken) =
         tokio::join!(deliveries(server, None), deliveries(server, Some("return_early")));
@@ -13,12 +15,14 @@ async fn a_crash_before_a_removal_leaves_the_newest_event_last(server: Server) {
     assert_eq!(broken, ["1", "2", "1"], "the test cannot see the fault");
 }
 
-/// Parks event 1, delivers it while its row cannot be deleted, writes event 2, and crashes.
+/// Parks event 1, delivers it while its parked row cannot be deleted, writes event 2, and kills and restarts the relay.
+/// Returns the numbers of the delivered events in order. `fault` is the sabotage of the relay that is killed, if any.
 async fn deliveries(server: Server, fault: Option<&'static str>) -> Vec<String> {
     let database = Database::create(server, "removal").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database).with_short_waits();
     Relay::init(&settings, &database.admin_url());
+    // This commits an event whose type is its number, and returns the end of the WAL.
     let insert = async |n: u32| {
         let sql = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'a', '{n}', '{n}')"
@@ -26,6 +30,8 @@ async fn deliveries(server: Server, fault: Option<&'static str>) -> Vec<String> 
         database.sql().run(&sql).await;
         database.wal_end().await
     };
+
+    // Event 1 is parked because it matches no route.
     let unmatched = json!([{"sink": "out", "match": {"event_type": "other"}}]);
     let mut relay = Relay::streaming(&settings.clone().with("routes", unmatched)).await;
     database.wait_confirmed(insert(1).await).await;
@@ -38,15 +44,22 @@ async fn deliveries(server: Server, fault: Option<&'static str>) -> Vec<String> 
     faulty.sabotage = fault;
     let mut relay = Relay::streaming(&faulty).await;
     relay.wait_printed(1).await;
+
     let end = insert(2).await;
-    match fault {
-        Some(_) => database.wait_confirmed(end).await,
-        None => drop(relay.wait_status("a held event", |it| it["parked"]["waiting"] == 1).await),
-    }
-    let mut events = relay.wait_printed(1 + usize::from(fault.is_some())).await;
+    let printed_count = if fault.is_some() {
+        // The sabotaged relay delivers and confirms event 2, whereas a correct one holds it.
+        database.wait_confirmed(end).await;
+        2
+    } else {
+        relay.wait_status("a held event", |status| status["parked"]["waiting"] == 1).await;
+        1
+    };
+    let mut events = relay.wait_printed(printed_count).await;
     relay.kill();
 
     database.sql().run("DROP TRIGGER refuse ON pgoutbox.parked").await;
-    events.extend(Relay::start(&settings).wait_printed(3 - events.len()).await);
+    // There are three deliveries in total, because event 1 is delivered twice.
+    let remaining = 3 - events.len();
+    events.extend(Relay::start(&settings).wait_printed(remaining).await);
     events.iter().map(|it| it["event_type"].as_str().unwrap().to_owned()).collect()
 }

@@ -1,4 +1,5 @@
-//! Parked events keep their order and payload through changes of the configuration and of their table.
+//! Tests that parked events keep their order and payload when the configuration or their outbox table changes.
+//! An event that exceeds `max_event_size` is parked without its payload, which is later read from its outbox row.
 
 use serde_json::{Value, json};
 
@@ -16,9 +17,10 @@ on_postgres!(
 
 const LIMIT: &str = "source.postgres.max_event_size";
 const TABLES: &str = "source.postgres.tables";
+/// A payload size above the fixture's initial `max_event_size` of 4 KiB, and below the raised one of 1 MiB.
 const OVERSIZED: usize = 200_000;
 
-/// A relay with two sinks, which both write to standard output.
+/// An outbox and the settings of its relay. The sinks `old` and `new` both write to standard output.
 struct Outbox {
     database: Database,
     settings: Settings,
@@ -49,10 +51,11 @@ impl Outbox {
         self.settings = self.settings.clone().with(path, value);
     }
 
-    async fn write(&self, key: &str, n: u32, size: usize) {
+    /// Commits event number `n`, whose event type is `e` followed by that number.
+    async fn write(&self, key: &str, n: u32, padding_bytes: usize) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             VALUES ('order', '{key}', 'e{n}', jsonb_build_object('n', {n}, 'p', repeat('p', {size})))"
+             VALUES ('order', '{key}', 'e{n}', jsonb_build_object('n', {n}, 'p', repeat('p', {padding_bytes})))"
         );
         self.database.sql().run(&insert).await;
     }
@@ -63,23 +66,27 @@ impl Outbox {
         let mut relay = Relay::streaming(&self.settings).await;
         relay.wait_printed(1).await;
         let end = self.database.wal_end().await;
+        // Listing makes the relay store its held events without the usual delay.
         listed(&self.settings, &[]);
         self.database.wait_confirmed(end).await;
         assert!(relay.terminate().await.success());
         assert_eq!(self.database.parked("parked").await, Vec::from_iter(1..=last));
     }
 
-    /// Raises the size limit, and expects events 1 to `last` in order.
+    /// Raises the size limit, asserts that a new relay delivers events 1 to `last` in order, and returns their payloads.
     async fn delivers(&mut self, last: usize) -> Vec<Value> {
         self.set(LIMIT, "1MiB");
         let printed = Relay::streaming(&self.settings).await.wait_printed(last).await;
-        let payloads: Vec<Value> =
-            printed.iter().map(|it| it["payload"].as_str().unwrap().parse().unwrap()).collect();
+        let payloads: Vec<Value> = printed
+            .iter()
+            .map(|event| event["payload"].as_str().unwrap().parse().unwrap())
+            .collect();
         let numbers: Vec<_> = payloads.iter().map(|it| it["n"].clone()).collect();
         assert_eq!(numbers, Vec::from_iter(1..=last));
         payloads
     }
 
+    /// Asserts that a new event 3 is parked behind events 1 and 2, and is delivered after them.
     async fn keeps_order(&mut self) {
         self.write("a", 3, 0).await;
         self.parks(3).await;
@@ -111,13 +118,17 @@ async fn a_key_stays_in_order_after_its_sink_is_renamed(server: Server) {
 
 async fn a_key_with_unrouted_and_oversized_events_stays_in_order(server: Server) {
     let mut outbox = Outbox::new(server).await;
+    // Event 1 matches no route, and event 2 is oversized.
     outbox.set("routes.0.match", json!({"event_type": ["e0", "e2", "e3"]}));
     for (n, size) in [(1, 0), (2, OVERSIZED), (3, 0)] {
         outbox.write("a", n, size).await;
     }
     outbox.parks(3).await;
+
+    // Raising the size limit releases nothing, because event 1 still has no route.
     outbox.set(LIMIT, "1MiB");
     outbox.parks(3).await;
+
     outbox.set("routes", json!([{"sink": "old"}]));
     outbox.delivers(3).await;
 }
@@ -142,7 +153,7 @@ async fn a_missing_outbox_row_is_reported(server: Server) {
     assert!(relay.printed().is_empty());
 }
 
-/// The store has room for one of the two events, so the other exists only in memory.
+/// Two tables have an unrouted event with the same ID. The store has room for one, so the other is only held in memory.
 async fn an_id_in_several_tables_needs_a_table(server: Server) {
     let mut outbox = Outbox::new(server).await;
     outbox.database.sql().run("CREATE TABLE second (LIKE outbox)").await;
@@ -159,18 +170,19 @@ async fn an_id_in_several_tables_needs_a_table(server: Server) {
 
     let id = database.id(1).await;
     let skip = ["skip", "--id", &id, "--reason", "a test"];
-    let is_refused = |words: &[&str]| {
-        let output = run_parked(settings, words);
+    let demands_table_option = |arguments: &[&str]| {
+        let output = run_parked(settings, arguments);
         !output.status.success()
             && String::from_utf8_lossy(&output.stderr).contains("--table public.second")
     };
-    assert!(is_refused(&skip));
-    assert!(
-        parked(settings, &[&skip[..], &["--table", "public.outbox"]].concat()).contains("1 event")
-    );
+    assert!(demands_table_option(&skip));
+    let skip_in_outbox = [&skip[..], &["--table", "public.outbox"]].concat();
+    assert!(parked(settings, &skip_in_outbox).contains("1 event"));
     assert_eq!(listed(settings, &["--table", "second"]).len(), 1);
     assert!(listed(settings, &["--table", "outbox"]).is_empty());
-    assert!(is_refused(&["retry", "--id", &id]));
-    assert!(is_refused(&["retry", "--id", &id, "--dry-run"]));
+
+    // The ID is still ambiguous, because a skipped event can be retried.
+    assert!(demands_table_option(&["retry", "--id", &id]));
+    assert!(demands_table_option(&["retry", "--id", &id, "--dry-run"]));
     assert!(!parked(settings, &["show", &id, "--table", "second"]).contains("public.outbox"));
 }

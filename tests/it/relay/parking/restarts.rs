@@ -1,4 +1,4 @@
-//! What is parked outlives the relay, and stands before what is new.
+//! Tests that parked events survive restarts, takeovers and reloads, and are delivered before newer events of their key.
 
 use serde_json::{Value, json};
 
@@ -12,64 +12,71 @@ on_postgres!(
 );
 
 async fn parked_events_of_a_killed_relay_go_before_new_ones_of_their_key(server: Server) {
-    let mut scene = Scene::with_short_waits(server, "killed").await;
-    scene.topics.configure("order", &TAKES_SMALL).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.write_big("order", "a", 1).await;
-    scene.write("order", "a", 2..=10).await;
-    scene.all_is_confirmed().await;
-    scene.database.wait_parked(1..=10).await;
+    let mut fixture = Scene::with_short_waits(server, "killed").await;
+    fixture.topics.configure("order", &TAKES_SMALL).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.write_big("order", "a", 1).await;
+    fixture.write("order", "a", 2..=10).await;
+    fixture.all_is_confirmed().await;
+    fixture.database.wait_parked(1..=10).await;
     relay.kill();
 
-    scene.write("order", "a", 11..=12).await;
-    scene.topics.configure("order", &[]).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.write("order", "a", 13..=13).await;
-    scene.reads("order", 1..=13);
-    scene.database.wait_parked([]).await;
+    fixture.write("order", "a", 11..=12).await;
+    // An empty list restores the topic's default settings, so that it accepts every event.
+    fixture.topics.configure("order", &[]).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.write("order", "a", 13..=13).await;
+    fixture.reads("order", 1..=13);
+    // Wait until no event is parked.
+    fixture.database.wait_parked([]).await;
     relay.wait_state("streaming").await;
 }
 
-/// It was stopped for so long that another one has taken over, and goes on with what it knew.
+/// The first relay is suspended with three held events, which a second relay takes over and delivers. When the first one
+/// resumes, it must not park those stale events.
 async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
-    let mut scene = Scene::new(server, "epoch").await;
-    scene.topics.configure("refund", &REFUSES).await;
-    let settings = scene.settings.clone().with("source.postgres.wal_sender_timeout", "4s");
+    let mut fixture = Scene::new(server, "epoch").await;
+    fixture.topics.configure("refund", &REFUSES).await;
+    let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "4s");
     let mut first = Relay::streaming(&settings).await;
-    scene.write("refund", "a", 1..=3).await;
-    let all_wait = |it: &Value| it["parked"]["obstacles"][0]["events"] == 3;
-    first.wait_status("events that wait", all_wait).await;
+    fixture.write("refund", "a", 1..=3).await;
+    // An obstacle is a group of events that wait for the same cause.
+    let are_all_waiting = |status: &Value| status["parked"]["obstacles"][0]["events"] == 3;
+    first.wait_status("events that wait", are_all_waiting).await;
+
     first.signal("STOP");
-    let second = settings.clone().with_free_http_port();
-    let mut relay = Relay::start(&second);
-    relay.wait_status("events that wait again", all_wait).await;
-    scene.topics.configure("refund", &[]).await;
-    parked(&second, &["retry", "--all"]);
-    scene.reads("refund", 1..=3);
-    scene.all_is_confirmed().await;
-    scene.database.wait_parked([]).await;
+    let second_settings = settings.clone().with_free_http_port();
+    let mut successor = Relay::start(&second_settings);
+    successor.wait_status("events that wait again", are_all_waiting).await;
+    fixture.topics.configure("refund", &[]).await;
+    parked(&second_settings, &["retry", "--all"]);
+    fixture.reads("refund", 1..=3);
+    fixture.all_is_confirmed().await;
+    fixture.database.wait_parked([]).await;
 
     first.signal("CONT");
     first.wait_state("standby").await;
-    assert!(scene.database.parked("parked").await.is_empty());
-    assert_eq!(relay.state().await.as_deref(), Some("streaming"));
+    assert!(fixture.database.parked("parked").await.is_empty());
+    assert_eq!(successor.state().await.as_deref(), Some("streaming"));
 }
 
-/// What the others live with while the relay runs must not stop them when it starts again, or takes up another configuration.
+/// A running relay tolerates a missing topic, so a start or a reload must tolerate it too and deliver to the other topics.
 async fn a_topic_that_is_missing_keeps_no_relay_from_starting(server: Server) {
     let kafka = PrivateKafka::lent().await;
-    let mut scene = Scene::with_topics(server, "missing", &kafka.brokers(), &["order"]).await;
-    let route = |word| json!({"match": {"aggregate_type": word}, "topic": scene.topics.name(word)});
-    let settings = scene.settings.clone().with("routes", json!([route("refund"), route("order")]));
+    let mut fixture = Scene::with_topics(server, "missing", &kafka.brokers(), &["order"]).await;
+    let route = |aggregate_type| json!({"match": {"aggregate_type": aggregate_type}, "topic": fixture.topics.name(aggregate_type)});
+    let settings =
+        fixture.settings.clone().with("routes", json!([route("refund"), route("order")]));
     let relay = Relay::streaming(&settings).await;
-    scene.write("refund", "a", 1..=2).await;
-    scene.write("order", "a", 3..=3).await;
-    scene.reads("order", [3]);
-    scene.database.wait_parked([1, 2]).await;
+    fixture.write("refund", "a", 1..=2).await;
+    fixture.write("order", "a", 3..=3).await;
+    fixture.reads("order", [3]);
+    fixture.database.wait_parked([1, 2]).await;
 
     relay.reload(&settings.clone().with("max_rate", 1000));
-    scene.write("order", "a", 4..=4).await;
-    scene.reads("order", [3, 4]);
-    scene.topics.create("refund", 1, 1, &[]).await;
-    scene.reads("refund", [1, 2]);
+    fixture.write("order", "a", 4..=4).await;
+    fixture.reads("order", [3, 4]);
+    // The topic has 1 partition and a replication factor of 1.
+    fixture.topics.create("refund", 1, 1, &[]).await;
+    fixture.reads("refund", [1, 2]);
 }
