@@ -1,4 +1,6 @@
-//! What is shipped, and its compatibility with earlier releases.
+//! Tests what a release ships: the example configurations (`connectors`), the deployment files and the manual (`deploy`),
+//! and the installed program (`installed`). `upgrade` and `surface`, which covers the public interface, test the
+//! compatibility with earlier releases.
 
 pub(crate) mod connectors;
 pub(crate) mod deploy;

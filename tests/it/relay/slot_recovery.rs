@@ -1,39 +1,49 @@
-//! `on_slot_lost: recover`.
+//! Tests `on_slot_lost: recover`, with which a relay replaces an invalidated slot and backfills the gap automatically.
+//! The backfill orders the rows by the outbox's identity column `seq`.
+//!
+//! `fixture.write(events, keys, unrelated_bytes)` commits events, where event `n` has the key `n % keys`, and then writes
+//! unrelated WAL. `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
 
 use serde_json::json;
 
 use crate::support::{OutageScene, OutageSink, Relay, Server, wait_until};
 
 const RECOVERING: &str = "recovering the invalidated slot";
+/// This much unrelated WAL exceeds the fixture's `wal_budget`, so that the relay parks events during an outage.
+const OVER_BUDGET_BYTES: u64 = 2 << 20;
 
-async fn scene(server: Server) -> OutageScene {
+async fn create_fixture(server: Server) -> OutageScene {
     let source = json!({"on_slot_lost": "recover", "wal_budget": "1MiB"});
-    let mut scene = OutageScene::new(server, OutageSink::webhook().await, source).await;
-    scene.settings = scene.settings.with_short_waits().with("monitor.interval", "300ms");
-    scene
+    let mut fixture = OutageScene::new(server, OutageSink::webhook().await, source).await;
+    fixture.settings = fixture.settings.with_short_waits().with("monitor.interval", "300ms");
+    fixture
 }
 
-async fn expect_exit(scene: &OutageScene, words: &str) {
-    let mut relay = Relay::start(&scene.settings);
+async fn expect_exit(fixture: &OutageScene, message: &str) {
+    let mut relay = Relay::start(&fixture.settings);
     assert!(!relay.wait_exit().await.success());
-    assert!(relay.whole_log().contains(words));
+    assert!(relay.whole_log().contains(message));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_replicas_recover_once_and_keep_parked_events_in_order() {
-    let mut scene = scene(Server::Newest).await;
-    let settings = scene.settings.clone().with("on_halt", "exit").with("parking.max_events", 20);
+    let mut fixture = create_fixture(Server::Newest).await;
+    let settings = fixture.settings.clone().with("on_halt", "exit").with("parking.max_events", 20);
     let mut relays =
         [Relay::streaming(&settings).await, Relay::start(&settings.clone().with_free_http_port())];
     relays[1].wait_state("standby").await;
-    scene.sink.stop().await;
-    scene.write(30, 4, 0).await;
-    scene.write(30, 4, 2 << 20).await;
-    wait_until("parked events", async || (scene.parked().await > 0).then_some(())).await;
-    scene.invalidate_slot().await;
-    scene.write(30, 4, 0).await;
-    scene.sink.start().await;
-    scene.verify().await;
+
+    // During an outage, the slot is lost while some events are parked and others are still in the WAL.
+    fixture.sink.stop().await;
+    fixture.write(30, 4, 0).await;
+    fixture.write(30, 4, OVER_BUDGET_BYTES).await;
+    wait_until("parked events", async || (fixture.parked().await > 0).then_some(())).await;
+    fixture.invalidate_slot().await;
+    fixture.write(30, 4, 0).await;
+    fixture.sink.start().await;
+    fixture.verify().await;
+
+    // Both instances report the recovery, but only one has performed it.
     for relay in &mut relays {
         let status =
             relay.wait_status("the new slot", |it| it["monitor"]["slot"]["active"] == true).await;
@@ -42,40 +52,52 @@ async fn two_replicas_recover_once_and_keep_parked_events_in_order() {
             "{status}"
         );
     }
-    assert_eq!(relays.iter().map(|it| it.log().matches(RECOVERING).count()).sum::<usize>(), 1);
+    let recoveries: usize =
+        relays.iter().map(|relay| relay.log().matches(RECOVERING).count()).sum();
+    assert_eq!(recoveries, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled() {
-    let scene = scene(Server::Oldest).await;
-    let sql = scene.database.sql();
-    scene.write(10, 2, 0).await;
+    let fixture = create_fixture(Server::Oldest).await;
+    let sql = fixture.database.sql();
+    fixture.write(10, 2, 0).await;
+
+    // A cached sequence does not number rows in insertion order, so a backfill could reorder events.
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 10").await;
-    let check = Relay::command(&scene.settings, "check", &[]);
+    let check = Relay::command(&fixture.settings, "check", &[]);
     assert!(
         String::from_utf8_lossy(&check.stdout).contains("an invalidated slot would halt"),
         "{check:?}"
     );
-    scene.invalidate_slot().await;
-    expect_exit(&scene, "automatic recovery is not safe").await;
+    fixture.invalidate_slot().await;
+    expect_exit(&fixture, "automatic recovery is not safe").await;
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 1").await;
 
-    let wait = Relay::command(&scene.settings, "wait", &["--timeout", "1s"]);
+    // Without the cache, the next start recovers the slot.
+    let wait = Relay::command(&fixture.settings, "wait", &["--timeout", "1s"]);
     assert!(String::from_utf8_lossy(&wait.stderr).contains("not recovered yet"), "{wait:?}");
-    let mut relay = Relay::start(&scene.settings);
-    assert_eq!(scene.verify().await, 0);
+    let mut relay = Relay::start(&fixture.settings);
+    assert_eq!(fixture.verify().await, 0);
     relay.wait_for_log(&["replication started"]).await;
     relay.terminate().await;
 
-    scene.invalidate_slot().await;
+    // A column that was added after the slot was last read does not give the order of the existing rows.
+    fixture.invalidate_slot().await;
     sql.run("ALTER TABLE outbox DROP seq, ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
-    expect_exit(&scene, "after the slot was last read").await;
-    scene.database.drop_slots().await;
-    expect_exit(&scene, "no longer exists").await;
-    assert_eq!(scene.number("SELECT count(*) FROM pg_replication_slots").await, 0);
+    expect_exit(&fixture, "after the slot was last read").await;
 
-    let invalid =
-        Relay::command(&scene.settings.clone().with("source.postgres.origin", "none"), "run", &[]);
+    // A slot that was dropped, rather than invalidated, is not recreated.
+    fixture.database.drop_slots().await;
+    expect_exit(&fixture, "no longer exists").await;
+    assert_eq!(fixture.number("SELECT count(*) FROM pg_replication_slots").await, 0);
+
+    // A backfill cannot filter rows by replication origin, so `origin: none` rules out automatic recovery.
+    let invalid = Relay::command(
+        &fixture.settings.clone().with("source.postgres.origin", "none"),
+        "run",
+        &[],
+    );
     assert!(String::from_utf8_lossy(&invalid.stderr).contains("must be `halt`"), "{invalid:?}");
 }
 
@@ -83,84 +105,97 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
 async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     let sink = OutageSink::proxied_kafka().await;
     let source = json!({"on_slot_lost": "recover"});
-    let mut scene = OutageScene::new(Server::Newest, sink, source).await;
-    scene.sink.stop().await;
-    scene.write(10, 2, 0).await;
-    scene.invalidate_slot().await;
-    let mut relay = Relay::start(&scene.settings.clone().with("sinks.out", json!({"stdout": {}})));
+    let mut fixture = OutageScene::new(Server::Newest, sink, source).await;
+    fixture.sink.stop().await;
+    fixture.write(10, 2, 0).await;
+    fixture.invalidate_slot().await;
+    // The second sink lets the relay start while Kafka is unreachable.
+    let mut relay =
+        Relay::start(&fixture.settings.clone().with("sinks.out", json!({"stdout": {}})));
     relay.wait_for_log(&["replication started"]).await;
-    scene.sink.start().await;
-    scene.verify().await;
+    fixture.sink.start().await;
+    fixture.verify().await;
 }
 
+/// The stored progress predates the parked events, so their rows are part of the gap. The backfill would send them in
+/// `seq` order, so the relay must keep the parked events, which are in commit order, wherever it can.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpublished() {
-    let mut scene = scene(Server::Newest).await;
-    let sql = scene.database.connect().await;
+    let mut fixture = create_fixture(Server::Newest).await;
+    let sql = fixture.database.connect().await;
     sql.run("CREATE TABLE second (LIKE outbox INCLUDING ALL)").await;
-    scene.settings =
-        scene.settings.with("source.postgres.tables", json!(["public.outbox", "public.second"]));
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let state = "slot LIKE '%/state'";
-    sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {state}")).await;
+    fixture.settings =
+        fixture.settings.with("source.postgres.tables", json!(["public.outbox", "public.second"]));
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let mut relay = Relay::streaming(&fixture.settings).await;
+
+    // Save the current progress. The relay's state is JSON in the row `<slot>/state` of `pgoutbox.relay`: the column
+    // `polled` has the progress, and `resend` has the tables and their pins.
+    let is_state_row = "slot LIKE '%/state'";
+    sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {is_state_row}")).await;
+
     // Until the relay has found the new table empty, it would backfill the rows below instead of streaming them.
+    // The query counts the state row once it lists `second` and no table is pinned.
     let streams_both_tables = format!(
         "SELECT count(*) FROM pgoutbox.relay
-         WHERE {state} AND resend @? '$.tables.*.name.table ? (@ == \"second\")' AND NOT resend @? '$.tables.*.pin'"
+         WHERE {is_state_row} AND resend @? '$.tables.*.name.table ? (@ == \"second\")' AND NOT resend @? '$.tables.*.pin'"
     );
     wait_until("the second table to be streamed", async || {
-        (scene.number(&streams_both_tables).await == 1).then_some(())
+        (fixture.number(&streams_both_tables).await == 1).then_some(())
     })
     .await;
-    // The backfill repeats this event of key 1, so it must replace the parked ones of that key.
-    scene.write(1, 2, 0).await;
-    scene.verify().await;
-    scene.sink.stop().await;
-    scene.write(2, 2, 0).await;
-    // An ordering key includes the table, so that row does not affect aggregate 1 of the second table.
-    for (table, id, key) in [("outbox", 0, 0), ("second", 1, 2)].repeat(3) {
+
+    // Deliver one event of key 1. The backfill will repeat it, and so must also replace that key's parked event.
+    fixture.write(1, 2, 0).await;
+    fixture.verify().await;
+
+    // Park eight events: one each of keys 0 and 1, and six whose `seq` runs against their commit order.
+    fixture.sink.stop().await;
+    fixture.write(2, 2, 0).await;
+    // An ordering key includes the table, so aggregate 1 of `second` is unaffected by the repeated event. Its payloads
+    // have the key 2, so that `verify` treats it as a separate key too.
+    for (table, aggregate_id, key) in [("outbox", 0, 0), ("second", 1, 2)].repeat(3) {
         sql.run(&format!(
             "INSERT INTO {table} (seq, aggregate_type, aggregate_id, event_type, payload) OVERRIDING SYSTEM VALUE
-             SELECT -n, 'order', {id}, 'happened', jsonb_build_object('key', {key}, 'n', n) FROM nextval('number') AS n"
+             SELECT -n, 'order', {aggregate_id}, 'happened', jsonb_build_object('key', {key}, 'n', n) FROM nextval('number') AS n"
         ))
         .await;
     }
-    scene.write(0, 1, 2 << 20).await;
-    wait_until("parked events", async || (scene.parked().await == 8).then_some(())).await;
+    fixture.write(0, 1, OVER_BUDGET_BYTES).await;
+    wait_until("parked events", async || (fixture.parked().await == 8).then_some(())).await;
     relay.terminate().await;
-    // As if the slot were lost before the next checkpoint.
+
+    // Restore the saved progress, as if the slot had been lost before the relay stored a newer one.
     sql.run(&format!(
-        "UPDATE pgoutbox.relay SET epoch = txid_current(), polled = jsonb_set(polled::jsonb, '{{progress}}', (TABLE earlier)) WHERE {state}"
+        "UPDATE pgoutbox.relay SET epoch = txid_current(), polled = jsonb_set(polled::jsonb, '{{progress}}', (TABLE earlier)) WHERE {is_state_row}"
     ))
     .await;
-    scene.write(10, 1, 0).await;
-    scene.invalidate_slot().await;
+    fixture.write(10, 1, 0).await;
+    fixture.invalidate_slot().await;
     let lost_at = sql.value("SELECT now()").await.unwrap();
-    let mut relay = Relay::start(&scene.settings);
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_for_log(&["backfill started"]).await;
-    assert_eq!(
-        scene
-            .number(&format!("SELECT count(*) FROM pgoutbox.parked WHERE parked_at < '{lost_at}'"))
-            .await,
-        7
-    );
-    scene.sink.start().await;
-    scene.verify().await;
+    // Of the eight parked events, only that of key 1 has been discarded.
+    let count_kept = format!("SELECT count(*) FROM pgoutbox.parked WHERE parked_at < '{lost_at}'");
+    assert_eq!(fixture.number(&count_kept).await, 7);
+    fixture.sink.start().await;
+    fixture.verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_switch_to_the_new_slot_repeats_no_parked_event() {
-    let mut scene = scene(Server::Oldest).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.sink.stop().await;
-    scene.write(6, 1, 2 << 20).await;
-    wait_until("parked events", async || (scene.parked().await == 6).then_some(())).await;
+    let mut fixture = create_fixture(Server::Oldest).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.sink.stop().await;
+    fixture.write(6, 1, OVER_BUDGET_BYTES).await;
+    wait_until("parked events", async || (fixture.parked().await == 6).then_some(())).await;
     relay.terminate().await;
-    scene.invalidate_slot().await;
-    scene.sink.start().await;
-    let mut relay = Relay::start(&scene.settings.clone().with("max_rate", 2));
+
+    fixture.invalidate_slot().await;
+    fixture.sink.start().await;
+    // The rate limit keeps the delivery of the parked events going while the relay switches to the new slot.
+    let mut relay = Relay::start(&fixture.settings.clone().with("max_rate", 2));
     relay.wait_for_log(&["replication started"]).await;
-    wait_until("an empty store", async || (scene.parked().await == 0).then_some(())).await;
+    wait_until("an empty store", async || (fixture.parked().await == 0).then_some(())).await;
     assert_eq!(relay.counter("pgoutbox_events_delivered_total", &[]).await, 6.0);
 }

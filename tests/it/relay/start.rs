@@ -1,4 +1,8 @@
-//! How a relay starts: what it is given, what it finds, what it makes.
+//! Tests the start of a relay: invalid configurations, the defaults, `run --init`, and each combination of an existing or
+//! missing slot and state row.
+//!
+//! The *state row* in `pgoutbox.relay` records that the slot was created, at which LSN and on which server. It lets the
+//! relay distinguish a lost slot from a first start.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -23,65 +27,71 @@ on_postgres!(
     run_with_init_waits_for_its_server
 );
 
-/// One error each, with file, line and column, and exit code 2, from every command.
+/// Each file in `tests/wrong` must produce exit code 2 and a single error that starts with its location.
 #[test]
 fn a_wrong_configuration_is_named_with_its_place() {
     let files = fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<String> = files.map(|path| path.to_str().unwrap().to_owned()).collect();
     let commands = [&["run"][..], &["check"], &["init"], &["config", "show"], &["tail"]];
-    // Each file is read by one of them.
+    // The commands take turns, so that each file needs only one run.
     for (file, command) in files.iter().zip(commands.into_iter().cycle()) {
         let (code, errors) = ended(command, file);
         assert_eq!(code, Some(2), "{errors}");
         assert!(errors.starts_with(&format!("error: {file}:")), "{errors}");
         assert_eq!(errors.matches("error: ").count(), 1, "{errors}");
     }
+
     let (code, errors) = ended(&["run"], "missing.yaml");
     assert_eq!(code, Some(2), "{errors}");
     assert!(errors.contains("missing.yaml"), "{errors}");
 }
 
-/// A level that is none would mute the relay, and nobody would know.
+/// Ignoring an unknown log level would silence the relay without anyone noticing.
 #[test]
 fn a_wrong_log_filter_is_named() {
-    for (text, part) in
+    for (filter, invalid_part) in
         [("loud", "`loud`"), ("info,pgoutbox::relay=trce", "`pgoutbox::relay=trce`")]
     {
         let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
             .args(["run", "-c", "nowhere.yaml"])
-            .env("PGOUTBOX_LOG", text)
+            .env("PGOUTBOX_LOG", filter)
             .output()
             .unwrap();
         let errors = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{errors}");
         assert_eq!(errors.matches("error: ").count(), 1, "{errors}");
-        assert!(errors.contains("`PGOUTBOX_LOG`") && errors.contains(part), "{errors}");
+        assert!(errors.contains("`PGOUTBOX_LOG`") && errors.contains(invalid_part), "{errors}");
     }
 }
 
-/// As behind `| true`, and behind `2>&1 | true`: no panic, and no exit code that means something else.
+/// Writing to a closed pipe, as with `2>&1 | true`, must cause neither a panic nor a misleading exit code.
 #[test]
 fn who_does_not_read_on_is_left_in_peace() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("away.yaml");
     fs::write(&file, "source: {postgres: {url: \"postgres://me@127.0.0.1:1/shop\"}}\n").unwrap();
     let file = file.to_str().unwrap();
-    let unread = || Stdio::from(std::io::pipe().unwrap().1);
-    let code = |arguments: &[&str], out: Stdio| {
+
+    // Only the write end of the pipe is kept.
+    let closed_pipe = || Stdio::from(std::io::pipe().unwrap().1);
+    let exit_code = |arguments: &[&str], out: Stdio| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
         command.args(arguments).env("PGOUTBOX_LOG", "trace").stdin(Stdio::null());
-        command.stdout(out).stderr(unread()).status().unwrap().code()
+        command.stdout(out).stderr(closed_pipe()).status().unwrap().code()
     };
+
+    // 141 is 128 + SIGPIPE, which shells report for a broken pipe.
     for command in [&["check"][..], &["alerts", "list"], &["init", "--print"]] {
         let arguments = [command, &["-c", file]].concat();
-        assert_eq!(code(&arguments, unread()), Some(141), "{command:?}");
+        assert_eq!(exit_code(&arguments, closed_pipe()), Some(141), "{command:?}");
     }
-    // The errors alone are not read: what they say is in the exit code still.
-    assert_eq!(code(&["check", "-c", file], Stdio::null()), Some(1));
-    assert_eq!(code(&["check", "-c", "nowhere.yaml"], Stdio::null()), Some(2));
+
+    // If only standard error is closed, the exit code still gives the cause: 1 for a failed check, 2 for the configuration.
+    assert_eq!(exit_code(&["check", "-c", file], Stdio::null()), Some(1));
+    assert_eq!(exit_code(&["check", "-c", "nowhere.yaml"], Stdio::null()), Some(2));
 }
 
-/// Exit code and errors of a command that cannot get far.
+/// Runs `command` with the configuration `file`, and returns its exit code and standard error.
 fn ended(command: &[&str], file: &str) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
         .args(command)
@@ -92,12 +102,13 @@ fn ended(command: &[&str], file: &str) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
-/// Table, publication and sink by default; a slot that goes with the relay; one line an event.
+/// With only a URL, the relay uses the default table and publication and a temporary slot, and prints one line per event.
 async fn a_url_alone_prints_events_from_now_on(server: Server) {
     let database = Database::create(server, "bare").await;
     let settings = Settings::bare(&database);
-    let before = Refusal::of(&settings, &[]).await.says(1, &["`pgoutbox`", "does not exist"]);
-    assert!(before.fix.contains("`pgoutbox init"), "{before:?}");
+    // The relay must exit with code 1, and with an error that contains the given words.
+    let refusal = Refusal::of(&settings, &[]).await.says(1, &["`pgoutbox`", "does not exist"]);
+    assert!(refusal.fix.contains("`pgoutbox init"), "{refusal:?}");
     let output =
         Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
     assert!(output.status.success(), "{output:?}");
@@ -108,6 +119,7 @@ async fn a_url_alone_prints_events_from_now_on(server: Server) {
     let slots = "SELECT count(*) FROM pg_replication_slots
                  WHERE temporary AND database = current_database()";
     assert_eq!(database.sql().value(slots).await.as_deref(), Some("1"));
+
     let id = insert(&database, "after").await;
     let [event] = &relay.wait_printed(1).await[..] else { panic!("{}", relay.log()) };
     let mut names: Vec<&str> = event.as_object().unwrap().keys().map(String::as_str).collect();
@@ -147,7 +159,7 @@ async fn a_url_alone_prints_events_from_now_on(server: Server) {
     .await;
 }
 
-/// Into the table that `init --create-table` makes.
+/// Inserts an event into the table that `init --create-table` creates, and returns its ID.
 async fn insert(database: &Database, event_type: &str) -> String {
     let sql = format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
@@ -157,96 +169,106 @@ async fn insert(database: &Database, event_type: &str) -> String {
 }
 
 async fn slot_and_marker_run(server: Server) {
-    let scene = Scene::new(server).await;
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let before = scene.marker().await;
-    scene.runs().await;
-    assert_eq!(scene.marker().await["created_lsn"], before["created_lsn"]);
+    let fixture = Scene::new(server).await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let before = fixture.marker().await;
+    fixture.runs().await;
+    assert_eq!(fixture.marker().await["created_lsn"], before["created_lsn"]);
 }
 
-/// Newer servers fill a position up with zeros.
+/// Parses an LSN. Its text cannot be compared, because newer servers pad it with zeros.
 fn lsn(value: &Value) -> Lsn {
     value.as_str().unwrap().parse().unwrap()
 }
 
 async fn a_slot_alone_is_adopted(server: Server) {
-    let scene = Scene::new(server).await;
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    scene.database.sql().run("DELETE FROM pgoutbox.relay").await;
-    let position = scene.database.confirmed().await.unwrap();
-    let mut relay = scene.runs().await;
-    relay.wait_for_log(&["adopting", scene.database.name()]).await;
-    let marker = scene.marker().await;
-    assert_eq!(lsn(&marker["created_lsn"]), position);
-    // Nobody knows what was written before.
-    assert_eq!(marker["created_at"], Value::Null);
+    let fixture = Scene::new(server).await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    fixture.database.sql().run("DELETE FROM pgoutbox.relay").await;
+    let position = fixture.database.confirmed().await.unwrap();
+    let mut relay = fixture.runs().await;
+    relay.wait_for_log(&["adopting", fixture.database.name()]).await;
+    let state_row = fixture.marker().await;
+    assert_eq!(lsn(&state_row["created_lsn"]), position);
+    // The creation time of an adopted slot is unknown.
+    assert_eq!(state_row["created_at"], Value::Null);
 }
 
 async fn a_marker_alone_stops_and_nothing_is_made(server: Server) {
-    let scene = Scene::new(server).await;
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let marker = scene.marker().await;
-    let name = scene.database.name();
-    scene.database.sql().value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
-    let position = &lsn(&marker["created_lsn"]).to_string();
+    let fixture = Scene::new(server).await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let state_row = fixture.marker().await;
+    let name = fixture.database.name();
+    fixture.database.sql().value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
+
+    let position = &lsn(&state_row["created_lsn"]).to_string();
     for arguments in [&[][..], &["--init"]] {
-        let refusal = Refusal::of(&scene.settings, arguments).await;
+        let refusal = Refusal::of(&fixture.settings, arguments).await;
         let refusal = refusal.says(1, &[name, "no longer exists", position]);
         assert!(refusal.fix.contains("`pgoutbox recover -c "), "{refusal:?}");
     }
-    assert_eq!(scene.database.confirmed().await, None);
-    assert_eq!(scene.marker().await["created_lsn"], marker["created_lsn"]);
+    assert_eq!(fixture.database.confirmed().await, None);
+    assert_eq!(fixture.marker().await["created_lsn"], state_row["created_lsn"]);
 }
 
 async fn neither_stops_and_names_init(server: Server) {
-    let scene = Scene::new(server).await;
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let name = scene.database.name();
-    scene.database.sql().value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
-    scene.database.sql().run("DELETE FROM pgoutbox.relay").await;
-    let refusal = Refusal::of(&scene.settings, &[]).await.says(1, &[name, "does not exist"]);
+    let fixture = Scene::new(server).await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let name = fixture.database.name();
+    fixture.database.sql().value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
+    fixture.database.sql().run("DELETE FROM pgoutbox.relay").await;
+    let refusal = Refusal::of(&fixture.settings, &[]).await.says(1, &[name, "does not exist"]);
     for part in ["`pgoutbox init -c ", "`pgoutbox run -c ", " --init`"] {
         assert!(refusal.fix.contains(part), "{refusal:?}");
     }
-    assert_eq!(scene.database.confirmed().await, None);
-    // Which creates: a slot is all that is missing, and the relay's own role may make one.
-    let mut relay = Relay::start_with(&scene.settings, &["--init"], &[]);
+    assert_eq!(fixture.database.confirmed().await, None);
+
+    // The suggested `--init` works, because only the slot is missing and the relay's role may create one.
+    let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
     relay.wait_state("streaming").await;
-    assert!(scene.database.confirmed().await.is_some());
-    assert_ne!(scene.marker().await["created_at"], Value::Null);
+    assert!(fixture.database.confirmed().await.is_some());
+    assert_ne!(fixture.marker().await["created_at"], Value::Null);
 }
 
 async fn another_systems_marker_stops(server: Server) {
-    let scene = Scene::new(server).await;
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let before = scene.database.confirmed().await;
-    scene.database.sql().run("UPDATE pgoutbox.relay SET system_identifier = '42', home = 1").await;
+    let fixture = Scene::new(server).await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let before = fixture.database.confirmed().await;
+    // Imitate a dump that was restored on another server. `home` records the OID of `pgoutbox.relay`.
+    fixture
+        .database
+        .sql()
+        .run("UPDATE pgoutbox.relay SET system_identifier = '42', home = 1")
+        .await;
     for arguments in [&[][..], &["--init"]] {
-        let refusal = Refusal::of(&scene.settings, arguments).await;
-        refusal.says(1, &[scene.database.name(), "system 42"]);
+        let refusal = Refusal::of(&fixture.settings, arguments).await;
+        refusal.says(1, &[fixture.database.name(), "system 42"]);
     }
-    assert_eq!(scene.database.confirmed().await, before);
+    assert_eq!(fixture.database.confirmed().await, before);
 }
 
 async fn a_new_timeline_with_the_slot_runs_and_is_remembered(server: Server) {
-    let scene = Scene::new(server).await;
-    Relay::init(&scene.settings, &scene.database.admin_url());
-    let before = scene.marker().await;
-    // As if the promotion lay between the two.
-    scene
+    let fixture = Scene::new(server).await;
+    Relay::init(&fixture.settings, &fixture.database.admin_url());
+    let before = fixture.marker().await;
+
+    // Make the stored timeline differ from the server's, as it does after a promotion.
+    fixture
         .database
         .sql()
         .run("UPDATE pgoutbox.relay SET timeline = timeline + 1 WHERE slot = current_database()")
         .await;
-    let mut relay = scene.runs().await;
+    let mut relay = fixture.runs().await;
     relay.wait_for_log(&["promoted"]).await;
-    let after = scene.marker().await;
-    for same in ["timeline", "created_lsn", "created_at"] {
-        assert_eq!(after[same], before[same], "{same}");
+
+    // The relay has stored the server's timeline again.
+    let after = fixture.marker().await;
+    for column in ["timeline", "created_lsn", "created_at"] {
+        assert_eq!(after[column], before[column], "{column}");
     }
 }
 
-/// As a container does at each start, here as a role that may make everything.
+/// A container runs `run --init` at every start. Here it connects as an administrator, who may create everything.
 async fn run_with_init_makes_everything_and_then_nothing(server: Server) {
     let database = Database::create(server, "runinit").await;
     let settings = Settings::stdout(&database).with("source.postgres.url", database.admin_url());
@@ -262,8 +284,8 @@ async fn run_with_init_makes_everything_and_then_nothing(server: Server) {
     let [event] = &relay.wait_printed(1).await[..] else { panic!("{}", relay.log()) };
     assert_eq!(event["event_type"], "second");
     let log = relay.log();
-    for thing in ["table public.outbox", "publication", "table pgoutbox.relay", "slot"] {
-        assert!(log.contains(&format!("exists   {thing}")), "{thing} in {log}");
+    for object in ["table public.outbox", "publication", "table pgoutbox.relay", "slot"] {
+        assert!(log.contains(&format!("exists   {object}")), "{object} in {log}");
     }
     assert!(!log.contains("\ncreated "), "{log}");
 }
@@ -281,7 +303,7 @@ async fn run_with_init_waits_for_its_server(server: Server) {
     database.reconnect().await;
     relay.wait_state("streaming").await;
 
-    // And it can be stopped while it waits.
+    // The relay can also be stopped while it waits.
     assert!(relay.terminate().await.success());
     assert!(postgres.stop("fast").done);
     let mut relay = Relay::start_with(&settings, &["--init"], &[]);
@@ -289,7 +311,8 @@ async fn run_with_init_waits_for_its_server(server: Server) {
     assert!(relay.terminate().await.success());
 }
 
-/// A broker would not get what is written while the relay is away: that needs a slot.
+/// Without a permanent slot, a broker would miss the events that are written while the relay is stopped.
+/// Exit code 2 means an invalid configuration.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_without_a_slot_is_a_wrong_configuration() {
     let database = Database::create(Server::Newest, "noslot").await;
@@ -304,14 +327,14 @@ struct Scene {
 }
 
 impl Scene {
-    /// The table, and a configuration to standard output.
+    /// Creates an outbox table and the settings for a stdout sink, but does not run `init`.
     async fn new(server: Server) -> Self {
         let database = Database::create(server, "start").await;
         database.create_outbox().await;
         Self { settings: Settings::stdout(&database), database }
     }
 
-    /// The relay starts, and prints an event.
+    /// Starts a relay, and returns it once it has printed a new event.
     async fn runs(&self) -> Relay {
         let mut relay = Relay::streaming(&self.settings).await;
         self.database.insert("order", "a", 1).await;
@@ -319,6 +342,7 @@ impl Scene {
         relay
     }
 
+    /// Returns the state row as a JSON object. The slot has the same name as the database.
     async fn marker(&self) -> Value {
         let query = "SELECT to_jsonb(relay) FROM pgoutbox.relay WHERE slot = current_database()";
         serde_json::from_str(&self.database.sql().value(query).await.unwrap()).unwrap()

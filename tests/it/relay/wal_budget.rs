@@ -1,4 +1,16 @@
-//! `wal_budget`, and reloads during an outage.
+//! Tests `wal_budget`, and alerts and reloads during a sink outage. The budget is how much WAL the slot may retain before
+//! the relay parks events so that the slot can advance. The status reports one of these states for it:
+//!
+//! | State | Meaning |
+//! |---|---|
+//! | `idle` | There is no outage. |
+//! | `waiting` | The retained WAL is within the budget. |
+//! | `parking` | The budget was exceeded, and the relay parks events. |
+//! | `capped` | Parking is paused, because it may take at most a tenth of the WAL written during the outage. |
+//! | `halted` | An event of a halting route cannot be parked. |
+//!
+//! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys, followed by unrelated WAL.
+//! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
 
 use serde_json::{Value, json};
 
@@ -9,108 +21,121 @@ use crate::support::{
 
 const MIB: u64 = 1 << 20;
 
-async fn scene(sink: OutageSink, source: Value) -> OutageScene {
-    let mut scene = OutageScene::new(Server::Newest, sink, source).await;
-    scene.settings = scene
+/// Creates the servers and the settings. `source` has additional settings for `source.postgres`.
+async fn create_fixture(sink: OutageSink, source: Value) -> OutageScene {
+    let mut fixture = OutageScene::new(Server::Newest, sink, source).await;
+    fixture.settings = fixture
         .settings
         .with_short_waits()
         .with("monitor.interval", "300ms")
         .with("grace_period", "1s");
-    scene
+    fixture
 }
 
 async fn wait_budget(relay: &mut Relay, state: &str) -> Value {
     relay.wait_status(state, |it| it["wal_budget"]["state"] == state).await
 }
 
-async fn wait_released(scene: &OutageScene) {
-    scene.database.wait_confirmed(scene.database.wal_end().await).await;
+async fn wait_released(fixture: &OutageScene) {
+    fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_advances_above_the_budget_even_after_a_restart() {
-    let mut scene = scene(OutageSink::proxied_kafka().await, json!({})).await;
-    scene.database.sql().set("max_slot_wal_keep_size", "64MB").await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.sink.stop().await;
-    scene.write(20, 3, MIB).await;
-    assert_eq!(wait_budget(&mut relay, "waiting").await["wal_budget"]["bytes"], 16 * MIB);
-    assert_eq!(scene.parked().await, 0);
-    for other in [16 * MIB, 0] {
-        scene.write(20, 3, other).await;
-        wait_released(&scene).await;
-    }
-    assert_eq!(scene.parked().await, 60);
-    scene.database.sql().run("DELETE FROM outbox").await;
-    let mut wait = Relay::start_command(&scene.settings, "wait", &["--timeout", "5m"]);
+    let mut fixture = create_fixture(OutageSink::proxied_kafka().await, json!({})).await;
+    fixture.database.sql().set("max_slot_wal_keep_size", "64MB").await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
 
+    // The default budget is a quarter of that limit, and nothing is parked below it.
+    fixture.sink.stop().await;
+    fixture.write(20, 3, MIB).await;
+    assert_eq!(wait_budget(&mut relay, "waiting").await["wal_budget"]["bytes"], 16 * MIB);
+    assert_eq!(fixture.parked().await, 0);
+
+    // Once the budget has been exceeded, later events are parked even without further unrelated WAL.
+    for unrelated_bytes in [16 * MIB, 0] {
+        fixture.write(20, 3, unrelated_bytes).await;
+        wait_released(&fixture).await;
+    }
+    assert_eq!(fixture.parked().await, 60);
+
+    // Only the parked copies remain. `pgoutbox wait` must keep waiting until they are delivered.
+    fixture.database.sql().run("DELETE FROM outbox").await;
+    let mut wait_command = Relay::start_command(&fixture.settings, "wait", &["--timeout", "5m"]);
+
+    // A relay that starts during the outage parks too, and never claims to be streaming.
     relay.kill();
-    scene.write(20, 3, 17 * MIB).await;
-    let mut relay = Relay::start(&scene.settings);
-    wait_released(&scene).await;
+    fixture.write(20, 3, 17 * MIB).await;
+    let mut relay = Relay::start(&fixture.settings);
+    wait_released(&fixture).await;
     assert_eq!(wait_budget(&mut relay, "parking").await["state"], "blocked");
     assert!(
-        !relay.log().contains(r#""state":"streaming""#) && wait.ended().is_none(),
+        !relay.log().contains(r#""state":"streaming""#) && wait_command.ended().is_none(),
         "{}",
         relay.log()
     );
-    scene.sink.start().await;
-    assert_eq!(scene.verify().await, 0);
-    assert!(wait.wait_exit().await.success());
+
+    fixture.sink.start().await;
+    assert_eq!(fixture.verify().await, 0);
+    assert!(wait_command.wait_exit().await.success());
     wait_budget(&mut relay, "idle").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_started_without_its_broker_becomes_ready_without_an_event() {
-    let mut scene = scene(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
-    scene.sink.stop().await;
-    scene.write(0, 1, 2 * MIB).await;
-    let mut relay = Relay::start(&scene.settings);
-    wait_released(&scene).await;
+    let mut fixture =
+        create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
+    fixture.sink.stop().await;
+    fixture.write(0, 1, 2 * MIB).await;
+    let mut relay = Relay::start(&fixture.settings);
+    wait_released(&fixture).await;
     relay.wait_state("blocked").await;
-    scene.sink.start().await;
+    fixture.sink.start().await;
     relay.wait_state("streaming").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cap_pauses_parking_and_other_wal_ends_the_lookahead() {
     let source = json!({"wal_budget": "1MiB", "window": {"events": 400}});
-    let mut scene = scene(OutageSink::webhook().await, source).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.sink.stop().await;
+    let mut fixture = create_fixture(OutageSink::webhook().await, source).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+
+    // The WAL consists almost only of these 2,000 events, so less than a tenth of them may be parked.
+    fixture.sink.stop().await;
     for _ in 0..20 {
-        scene.write(100, 50, 0).await;
+        fixture.write(100, 50, 0).await;
     }
     wait_budget(&mut relay, "capped").await;
     relay.wait_for_log(&["reading ahead"]).await;
-    assert!(scene.parked().await < 200);
-    scene.write(0, 1, 40 * MIB).await;
-    wait_released(&scene).await;
-    scene.sink.start().await;
-    scene.verify().await;
+    assert!(fixture.parked().await < 200);
+
+    // Unrelated WAL raises the cap, so the relay stops reading ahead and parks the rest.
+    fixture.write(0, 1, 40 * MIB).await;
+    wait_released(&fixture).await;
+    fixture.sink.start().await;
+    fixture.verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_halting_route_and_an_adopted_slot_park_nothing() {
-    let mut scene = scene(OutageSink::webhook().await, json!({})).await;
+    let mut fixture = create_fixture(OutageSink::webhook().await, json!({})).await;
     let mut relay = Relay::streaming(
-        &scene.settings.clone().halting().with("source.postgres.wal_budget", "1MiB"),
+        &fixture.settings.clone().halting().with("source.postgres.wal_budget", "1MiB"),
     )
     .await;
-    scene.sink.stop().await;
-    scene.write(10, 5, 4 * MIB).await;
-    scene.write(10, 5, 4 * MIB).await;
+    fixture.sink.stop().await;
+    fixture.write(10, 5, 4 * MIB).await;
+    fixture.write(10, 5, 4 * MIB).await;
     wait_budget(&mut relay, "halted").await;
     relay.terminate().await;
-    assert_eq!(scene.parked().await, 0);
+    assert_eq!(fixture.parked().await, 0);
 
-    scene.database.sql().run("DELETE FROM pgoutbox.relay").await;
-    let mut relay = Relay::start(&scene.settings);
-    assert!(
-        relay.wait_status("the outage", |it| it["state"] == "blocked").await["wal_budget"]
-            .is_null()
-    );
-    let check = Relay::command(&scene.settings, "check", &[]);
+    // Without its stored state, the relay adopts the slot as one that someone else created, which has no default budget.
+    fixture.database.sql().run("DELETE FROM pgoutbox.relay").await;
+    let mut relay = Relay::start(&fixture.settings);
+    let status = relay.wait_status("the outage", |status| status["state"] == "blocked").await;
+    assert!(status["wal_budget"].is_null());
+    let check = Relay::command(&fixture.settings, "check", &[]);
     assert!(
         String::from_utf8_lossy(&check.stdout).contains("is off for an adopted slot"),
         "{check:?}"
@@ -119,7 +144,8 @@ async fn a_halting_route_and_an_adopted_slot_park_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outage_is_one_notification_and_a_reload_resolves_nothing() {
-    let mut scene = scene(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
+    let mut fixture =
+        create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
     let alertmanager = PrivateAlertmanager::start().await;
     let rules = json!([
         {"sinks_disconnected": {"for": "0s", "clear_after": "0s"}},
@@ -127,9 +153,9 @@ async fn an_outage_is_one_notification_and_a_reload_resolves_nothing() {
         {"parked_events": {"clear_after": "0s"}},
     ]);
     let alerts = json!({"alertmanager": alertmanager.url(), "rules": rules});
-    let settings = scene.settings.clone().with("alerts", alerts).with("parking.max_events", 20);
+    let settings = fixture.settings.clone().with("alerts", alerts).with("parking.max_events", 20);
     let mut relay = Relay::streaming(&settings).await;
-    let expect = async |active: &[&str], inhibited: &[&str]| {
+    let wait_for_alerts = async |active: &[&str], inhibited: &[&str]| {
         wait_while_moving("the alerts", async || {
             let found =
                 [alertmanager.names("active").await, alertmanager.names("suppressed").await];
@@ -137,12 +163,16 @@ async fn an_outage_is_one_notification_and_a_reload_resolves_nothing() {
         })
         .await;
     };
-    scene.sink.stop().await;
-    scene.write(5, 3, 0).await;
-    scene.write(5, 3, 2 * MIB).await;
-    expect(&["BrokerUnreachable"], &["NothingDelivered", "Parked"]).await;
-    scene.write(8, 3, 0).await;
-    expect(&["BrokerUnreachable", "ParkingFull"], &["NothingDelivered", "Parked"]).await;
+
+    // The alert for the cause inhibits those for its symptoms.
+    fixture.sink.stop().await;
+    fixture.write(5, 3, 0).await;
+    fixture.write(5, 3, 2 * MIB).await;
+    wait_for_alerts(&["BrokerUnreachable"], &["NothingDelivered", "Parked"]).await;
+
+    // With 18 of at most 20 events parked, `ParkingFull` fires as well, and is not inhibited.
+    fixture.write(8, 3, 0).await;
+    wait_for_alerts(&["BrokerUnreachable", "ParkingFull"], &["NothingDelivered", "Parked"]).await;
     let status = relay.status().await.unwrap();
     for alert in status["alerts"].as_array().unwrap() {
         assert!(
@@ -159,47 +189,55 @@ async fn an_outage_is_one_notification_and_a_reload_resolves_nothing() {
     relay.wait_for_log(&["cannot stream; retrying"]).await;
     relay.wait_state("blocked").await;
     assert!(!relay.log().contains("alert resolved"), "{}", relay.log());
-    scene.sink.start().await;
-    scene.verify().await;
-    expect(&[], &[]).await;
+    fixture.sink.start().await;
+    fixture.verify().await;
+    wait_for_alerts(&[], &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_neither_waits_for_a_dead_sink_nor_repeats_the_events_of_another() {
-    let mut scene = scene(OutageSink::proxied_kafka().await, json!({})).await;
-    let OutageSink::ProxiedKafka(topics, _) = &scene.sink else { unreachable!() };
+    let mut fixture = create_fixture(OutageSink::proxied_kafka().await, json!({})).await;
+    let OutageSink::ProxiedKafka(topics, _) = &fixture.sink else { unreachable!() };
     let routes = json!([{"match": {"aggregate_type": "mail"}, "sink": "out"}, {"sink": "events", "topic": topics.name("order")}]);
-    let settings = scene
+    let settings = fixture
         .settings
         .clone()
         .with("sinks.out", json!({"stdout": {}}))
         .with("routes", routes)
         .with("grace_period", "10m");
-    let mail = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('mail', '1', 'sent', '{}')";
+    let insert_mail = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('mail', '1', 'sent', '{}')";
+
     let mut relay = Relay::streaming(&settings).await;
-    scene.sink.stop().await;
-    scene.write(5, 3, 0).await;
-    scene.database.sql().run(mail).await;
+    fixture.sink.stop().await;
+    fixture.write(5, 3, 0).await;
+    fixture.database.sql().run(insert_mail).await;
     relay.wait_printed(1).await;
+
+    // The test would time out if the reload waited for the grace period of ten minutes.
     relay.reload(&settings);
     relay.wait_for_log(&["configuration reloaded"]).await;
-    scene.database.sql().run(mail).await;
-    let printed =
-        wait_until("the next mail", async || Some(relay.printed()).filter(|it| it.len() > 1)).await;
+    fixture.database.sql().run(insert_mail).await;
+    let printed = wait_until("the next mail", async || {
+        let printed = relay.printed();
+        (printed.len() > 1).then_some(printed)
+    })
+    .await;
     assert_ne!(printed[0], printed[1]);
-    scene.sink.start().await;
-    scene.verify().await;
+
+    fixture.sink.start().await;
+    fixture.verify().await;
 }
 
+/// The forecast of when the WAL volume will be full must blame the archiver, whose command always fails, and not the slot.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_forecast_names_a_failing_archiver() {
-    let server = [
+    let server_settings = [
         ("archive_mode", "on"),
         ("archive_command", "false"),
         ("max_slot_wal_keep_size", "100MB"),
         ("max_wal_size", "64MB"),
     ];
-    let server = PrivatePostgres::start(Server::Oldest, &server).await;
+    let server = PrivatePostgres::start(Server::Oldest, &server_settings).await;
     let database = Database::create_on(&server.cluster(), "archiver").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database)
@@ -211,15 +249,16 @@ async fn the_forecast_names_a_failing_archiver() {
     Relay::init(&settings, &database.admin_url());
     database.sql().run("SELECT pg_switch_wal()").await;
     let relay = Relay::streaming(&settings).await;
+
+    // Keep writing WAL, because the forecast needs a growth rate.
     wait_until("the archiver to be named", async || {
         database
             .sql()
             .run("SELECT pg_logical_emit_message(true, 'other', repeat('x', 50000))")
             .await;
-        relay.status().await?["problems"][0]["cause"]
-            .as_str()?
-            .starts_with("the WAL archiver")
-            .then_some(())
+        let status = relay.status().await?;
+        let top_cause = status["problems"][0]["cause"].as_str()?;
+        top_cause.starts_with("the WAL archiver").then_some(())
     })
     .await;
 }

@@ -1,5 +1,6 @@
-//! Every configuration in `connectors/` passes `init` and `check`, delivers an event, and updates the status column if it
-//! has one.
+//! Tests that every example configuration in `connectors/` passes `init` and `check`, delivers an event, and updates the
+//! status column if it has one. Each file has a *scenario*: a function that creates the table that the file expects, runs
+//! a relay with the file, and checks the delivery.
 
 mod compose;
 
@@ -17,7 +18,7 @@ use crate::support::{
     Settings, Topics, kafka_brokers, wait_until,
 };
 
-/// Defines one test per file, and the list of the files that have a test.
+/// Defines a test for each `test_name: "file" => scenario`, and lists the files in `TESTED`.
 macro_rules! examples {
     ($($test:ident: $file:literal => $scenario:ident,)+) => {
         const TESTED: &[&str] = &[$($file),+];
@@ -45,7 +46,7 @@ examples! {
     shop: "shop.yaml" => rows_for_both_brokers,
     status_column: "status-column.yaml" => rows_with_a_status,
     stdout: "stdout.yaml" => rows_for_standard_output,
-    topic_in_row: "topic-in-row.yaml" => rows_that_say_where_they_go,
+    topic_in_row: "topic-in-row.yaml" => rows_with_a_topic_column,
     webhook: "webhook.yaml" => rows_for_a_webhook,
 }
 
@@ -54,13 +55,13 @@ fn every_file_has_a_test() {
     let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/connectors")).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let files: BTreeSet<_> = names.filter(|name| name.ends_with(".yaml")).collect();
-    // `cassandra::commands` has the test of the last one.
-    assert_eq!(
-        files,
-        TESTED.iter().chain(&["cassandra.yaml"]).map(|&name| name.to_owned()).collect()
-    );
+    // `cassandra::commands` tests `cassandra.yaml`.
+    let tested: BTreeSet<_> =
+        TESTED.iter().chain(&["cassandra.yaml"]).map(|&name| name.to_owned()).collect();
+    assert_eq!(files, tested);
 }
 
+/// Creates an outbox whose rows contain their own topic, key and headers.
 const KAFKA_OUTBOX: &str = "
     CREATE TABLE kafka_outbox (id bigserial PRIMARY KEY, event_id uuid DEFAULT gen_random_uuid(), topic text, key text,
       payload jsonb, headers jsonb, created_at timestamptz DEFAULT now(), status text DEFAULT 'new', updated_at timestamptz)";
@@ -81,7 +82,7 @@ const DEBEZIUM_OUTBOX: &str = "
 
 const PAYLOAD: &str = r#"{"n": 1}"#;
 
-async fn rows_that_say_where_they_go(file: &str, database: &Database) {
+async fn rows_with_a_topic_column(file: &str, database: &Database) {
     database.sql().run(KAFKA_OUTBOX).await;
     to_kafka(file, database, row_to).await;
 }
@@ -118,18 +119,18 @@ async fn rows_as_cloudevents(file: &str, database: &Database) {
 
 async fn rows_with_debezium_columns(file: &str, database: &Database) {
     database.sql().run(DEBEZIUM_OUTBOX).await;
-    let insert = |kind: &str| {
+    let insert = |aggregate_type: &str| {
         format!(
-            "INSERT INTO outboxevent VALUES (gen_random_uuid(), '{kind}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
+            "INSERT INTO outboxevent VALUES (gen_random_uuid(), '{aggregate_type}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
         )
     };
     to_kafka(file, database, insert).await;
 }
 
 async fn messages_without_a_table(file: &str, database: &Database) {
-    let emit = |kind: &str| {
+    let emit = |aggregate_type: &str| {
         format!(
-            "SELECT pg_logical_emit_message(true, 'outbox', json_build_object('aggregate_type', '{kind}',
+            "SELECT pg_logical_emit_message(true, 'outbox', json_build_object('aggregate_type', '{aggregate_type}',
                'aggregate_id', 'ord-1', 'event_type', 'OrderPaid', 'payload', '{PAYLOAD}'::json)::text)"
         )
     };
@@ -176,12 +177,12 @@ async fn messages_for_rabbitmq(file: &str, database: &Database) {
 }
 
 async fn rows_for_nats(file: &str, database: &Database) {
-    let server = NatsServer::start("");
+    let extra_config = "";
+    let server = NatsServer::start(extra_config);
     delivered_to_port(file, database, server.port).await;
-    assert_eq!(
-        server.streams().await.read("OUTBOX", 0).await[0].destination,
-        "outbox.event.order.OrderPaid"
-    );
+    // Read the stream `OUTBOX` from its start. A message's destination is its subject.
+    let messages = server.streams().await.read("OUTBOX", 0).await;
+    assert_eq!(messages[0].destination, "outbox.event.order.OrderPaid");
 }
 
 async fn rows_for_a_webhook(file: &str, database: &Database) {
@@ -189,33 +190,37 @@ async fn rows_for_a_webhook(file: &str, database: &Database) {
     delivered_to_port(file, database, nginx.port).await;
 }
 
+/// Replaces the file's NATS or webhook address with the local `port`, and asserts that its relay delivers one event.
 async fn delivered_to_port(file: &str, database: &Database, port: u16) {
     let text = read(&format!("connectors/{file}"));
     let text =
         Regex::new("localhost:(4222|8080)").unwrap().replace(&text, format!("127.0.0.1:{port}"));
     let settings = adapted(text.into_owned(), database, None);
+
     let init =
         Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
     assert!(
         init.status.success() && Relay::command(&settings, "check", &[]).status.success(),
         "{init:?}"
     );
+
     let mut relay = Relay::streaming(&settings).await;
     database.sql().run(&aggregate_of("order")).await;
     relay.wait_status("the delivery", |it| it["sinks"][0]["delivered"] == 1).await;
 }
 
-fn row_to(kind: &str) -> String {
+/// Returns an `INSERT` into `kafka_outbox` of a row that names the default topic of `aggregate_type`.
+fn row_to(aggregate_type: &str) -> String {
     format!(
         "INSERT INTO kafka_outbox (topic, key, payload, headers)
-         VALUES ('outbox.event.{kind}', 'ord-1', '{PAYLOAD}', '{{\"trace\": \"t-1\"}}')"
+         VALUES ('outbox.event.{aggregate_type}', 'ord-1', '{PAYLOAD}', '{{\"trace\": \"t-1\"}}')"
     )
 }
 
-fn aggregate_of(kind: &str) -> String {
+fn aggregate_of(aggregate_type: &str) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
-         VALUES ('{kind}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
+         VALUES ('{aggregate_type}', 'ord-1', 'OrderPaid', '{PAYLOAD}')"
     )
 }
 
@@ -244,7 +249,7 @@ async fn assert_payment_is_delivered(database: &Database, rabbit: &Rabbit) {
     assert_eq!(message.header("aggregateId"), Some("ord-1"));
 }
 
-/// A virtual host with a topic exchange and a queue bound to it, both called `name`.
+/// Creates a virtual host with a topic exchange and a queue bound to it, both called `name`.
 fn rabbit_with(name: &str) -> Rabbit {
     let rabbit = Rabbit::create(RabbitVersion::Newest, name);
     rabbit.create_exchange(name, "topic", json!({}));
@@ -253,18 +258,21 @@ fn rabbit_with(name: &str) -> Rabbit {
     rabbit
 }
 
-/// The file with its default values, pointed at the test's servers. The slot name and the HTTP port are replaced too,
-/// because tests run concurrently.
 fn written(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
     adapted(read(&format!("connectors/{file}")), database, rabbit)
 }
 
+/// Returns the configuration `text` with its default values, pointed at the test's servers. The slot name and the HTTP
+/// port are replaced too, because tests run concurrently. `rabbit` is `None` for a file without a RabbitMQ sink.
 fn adapted(mut text: String, database: &Database, rabbit: Option<&Rabbit>) -> Settings {
     let mut replace = |pattern: &str, with: &str| {
         text = Regex::new(pattern).unwrap().replace_all(&text, with).into_owned();
     };
+
+    // Replace each `${env:NAME:-default}` with its default.
     replace(r"\$\{env:\w+:-([^}]*)\}", "$1");
-    // Replaced separately, so that a default URL without a user still has none.
+
+    // The login and the address are replaced separately, so that a default URL without a user still has none.
     let url = database.relay_url();
     let (login, address) = url.split_once('@').unwrap();
     replace("postgres://relay", login);
@@ -274,12 +282,14 @@ fn adapted(mut text: String, database: &Database, rabbit: Option<&Rabbit>) -> Se
         replace("amqp://guest:guest@localhost:5672/%2f", &rabbit.admin_url());
         replace("http://localhost:15672", &rabbit.node().management.url());
     }
+
     replace(r"(?m)^    slot: \w+", &format!("    slot: {}", database.name()));
     replace("(?m)^http: .*", "");
     assert!(!text.contains("localhost"), "an unexpected default address:\n{text}");
     Settings::written(&text)
 }
 
+/// Runs `init` and `check` with the file, and starts its relay. `rabbit` is `None` for a file without a RabbitMQ sink.
 async fn started(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Relay {
     let settings = written(file, database, rabbit);
     Relay::init(&settings, &database.admin_url());
@@ -288,7 +298,8 @@ async fn started(file: &str, database: &Database, rabbit: Option<&Rabbit>) -> Re
     Relay::streaming(&settings).await
 }
 
-async fn wait_marked(database: &Database, question: &str) {
-    let is_marked = async || (database.sql().value(question).await? == "t").then_some(());
+/// Waits until `is_marked_query` returns true.
+async fn wait_marked(database: &Database, is_marked_query: &str) {
+    let is_marked = async || (database.sql().value(is_marked_query).await? == "t").then_some(());
     wait_until("the row to be marked", is_marked).await;
 }

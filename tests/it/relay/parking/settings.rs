@@ -1,4 +1,4 @@
-//! An event that a Kafka topic rejects names the responsible setting, and its fix works as printed.
+//! Tests that when a topic setting makes Kafka reject an event, the relay names that setting and prints a fix that works.
 
 use serde_json::json;
 
@@ -8,36 +8,42 @@ use crate::support::{Relay, Server, listed, run_parked, wait_until};
 on_postgres!(an_event_above_the_segment_size_names_it, a_null_key_names_compaction);
 
 async fn an_event_above_the_segment_size_names_it(server: Server) {
-    let scene = Scene::new(server, "segment").await;
-    let settings = [("max.message.bytes", "8000000"), ("segment.bytes", "1048576")];
-    scene.topics.configure("order", &settings).await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.write_sized("order", "a", 1..=1, 1_200_000).await;
-    follow_fix(scene, &settings[..1], "`segment.bytes`").await;
+    let fixture = Scene::new(server, "segment").await;
+    // The event of 1.2 MB fits `max.message.bytes`, but not a segment of 1 MiB.
+    let max_message_bytes = ("max.message.bytes", "8000000");
+    let settings = [max_message_bytes, ("segment.bytes", "1048576")];
+    fixture.topics.configure("order", &settings).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.write_sized("order", "a", 1..=1, 1_200_000).await;
+    follow_fix(fixture, &[max_message_bytes], "`segment.bytes`").await;
 }
 
 async fn a_null_key_names_compaction(server: Server) {
-    let mut scene = Scene::new(server, "compact").await;
-    scene.topics.configure("order", &[("cleanup.policy", "compact")]).await;
-    let routes = json!([{"topic": scene.topics.name("order"), "key": null}]);
-    scene.settings = scene.settings.with("routes", routes);
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.write("order", "a", 1..=1).await;
-    follow_fix(scene, &[], "`cleanup.policy`").await;
+    let mut fixture = Scene::new(server, "compact").await;
+    fixture.topics.configure("order", &[("cleanup.policy", "compact")]).await;
+    let routes = json!([{"topic": fixture.topics.name("order"), "key": null}]);
+    fixture.settings = fixture.settings.with("routes", routes);
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.write("order", "a", 1..=1).await;
+    follow_fix(fixture, &[], "`cleanup.policy`").await;
 }
 
-/// Applies the setting from the fix of event 1, whose reason must have `cause`, beside the `kept` ones.
-async fn follow_fix(mut scene: Scene, kept: &[(&str, &str)], cause: &str) {
-    let event = wait_until("a parked event", async || listed(&scene.settings, &[]).pop()).await;
+/// Asserts that event 1 is parked with a reason that contains `cause`, and is delivered once its fix is applied.
+/// Configuring a topic replaces all of its settings, so `kept_settings` lists those that must stay.
+async fn follow_fix(mut fixture: Scene, kept_settings: &[(&str, &str)], cause: &str) {
+    let event = wait_until("a parked event", async || listed(&fixture.settings, &[]).pop()).await;
     assert!(event["reason"].as_str().unwrap().contains(cause), "{event}");
+
+    // The fix ends with a command in backticks, whose last option is `--add-config NAME=VALUE`.
     let (_, setting) = event["fix"].as_str().unwrap().split_once("--add-config ").unwrap();
     let setting = setting.trim_end_matches('`').split_once('=').unwrap();
-    scene.topics.configure("order", &[kept, &[setting]].concat()).await;
+    fixture.topics.configure("order", &[kept_settings, &[setting]].concat()).await;
+
     wait_until("the event to leave the table", async || {
-        // It fails once nothing is parked.
-        run_parked(&scene.settings, &["retry", "--all"]);
-        scene.database.parked("parked").await.is_empty().then_some(())
+        // Ignore the exit code, because the command fails once nothing is parked.
+        run_parked(&fixture.settings, &["retry", "--all"]);
+        fixture.database.parked("parked").await.is_empty().then_some(())
     })
     .await;
-    scene.reads("order", [1]);
+    fixture.reads("order", [1]);
 }

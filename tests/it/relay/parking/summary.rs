@@ -1,4 +1,5 @@
-//! What an operator sees first when events are parked: the total, the causes, and commands that are safe to paste.
+//! Tests how `parked list`, `status` and the web UI summarize parked events. They must show the total and the causes, and
+//! suggest only commands that are safe to paste into a shell.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -9,49 +10,55 @@ use tempfile::TempDir;
 use super::{Scene, TAKES_SMALL};
 use crate::support::{Browser, Relay, Server, Settings, listed, wait_until};
 
+/// A JavaScript expression that returns the commands that the web UI offers for copying.
 const COMMANDS: &str =
     "[...document.querySelectorAll('.command code')].map((it) => it.textContent)";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
-    let scene = Scene::new(Server::Newest, "summary").await;
-    let settings = &scene.settings;
-    scene.topics.configure("order", &TAKES_SMALL).await;
+    let fixture = Scene::new(Server::Newest, "summary").await;
+    let settings = &fixture.settings;
+    fixture.topics.configure("order", &TAKES_SMALL).await;
     let _relay = Relay::streaming(settings).await;
-    scene.write("gift `touch ran` card", "g", 1..=1).await;
-    scene.write_big("order", "a", 2).await;
-    scene.write("order", "a", 3..=27).await;
-    wait_listed(settings, 27).await;
-    let big = scene.database.id(2).await;
 
+    // Event 1 has an illegal topic name that looks like a shell command substitution. Event 2 is too large, and 25 more
+    // events of its key wait behind it.
+    fixture.write("gift `touch ran` card", "g", 1..=1).await;
+    fixture.write_big("order", "a", 2).await;
+    fixture.write("order", "a", 3..=27).await;
+    wait_listed(settings, 27).await;
+    let large_event_id = fixture.database.id(2).await;
+
+    // On a terminal, `parked list` groups the events instead of printing each.
     let table = on_terminal(settings, "pgoutbox parked list -c orders.yaml");
     assert!(table.starts_with("27 parked events, 2 ordering keys\n"), "{table}");
     assert!(table.lines().count() < 20, "{table}");
-    assert_line(&table, &["order/a", "MSG_SIZE_TOO_LARGE", " 26 ", &big]);
-    assert_line(&table, &["card/g", "illegal_topic", " 1 ", &scene.database.id(1).await]);
+    assert_line(&table, &["order/a", "MSG_SIZE_TOO_LARGE", " 26 ", &large_event_id]);
+    assert_line(&table, &["card/g", "illegal_topic", " 1 ", &fixture.database.id(1).await]);
     assert_line(&table, &["fix", "`kafka-configs.sh "]);
     let list =
         |options| on_terminal(settings, &format!("pgoutbox parked list -c orders.yaml {options}"));
     assert_line(&list("--cause msg_size_too_large"), &["26 parked events, 1 ordering key"]);
     assert_line(&list("| cat"), &["fix", "`kafka-configs.sh "]);
     assert_line(&list("-n 1"), &["and 1 more"]);
-    for (options, start) in [("--events", "event "), ("| cat", "event "), ("--json", "{\"id\":")] {
-        assert_eq!(
-            list(options).lines().filter(|it| it.starts_with(start)).count(),
-            27,
-            "{options}"
-        );
+    // These variants print one line per event.
+    for (options, line_prefix) in
+        [("--events", "event "), ("| cat", "event "), ("--json", "{\"id\":")]
+    {
+        let event_lines =
+            list(options).lines().filter(|line| line.starts_with(line_prefix)).count();
+        assert_eq!(event_lines, 27, "{options}");
     }
 
+    // The web UI shows the same totals, and does not offer the text from event 1 as a command.
     let mut browser = open(settings).await;
     let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;
-    browser.wait_for("#now + #parked", &[&big, "touch ran"]).await;
+    browser.wait_for("#now + #parked", &[&large_event_id, "touch ran"]).await;
     browser.wait_for("#sinks .destination [data-label=Waiting]", &["26"]).await;
     let commands = browser.evaluate(COMMANDS).await;
-    let [first @ Value::String(command), ..] = &commands.as_array().unwrap()[..] else {
-        panic!("{commands}")
-    };
+    let first = &commands[0];
+    let Value::String(command) = first else { panic!("{commands}") };
     assert!(command.starts_with("kafka-configs.sh "), "{command}");
     assert_eq!(copy_without_clipboard_api(&mut browser).await, *first);
     assert!(!commands.to_string().contains("touch"), "{commands}");
@@ -59,33 +66,40 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     let status = on_terminal(settings, "pgoutbox status -c orders.yaml");
     assert_line(&status, &["27 events are parked"]);
     assert_line(&status, &["last error", "topic"]);
-    assert_line(&status, &["26 events", &big, "exceeds"]);
+    assert_line(&status, &["26 events", &large_event_id, "exceeds"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
-    let scene = Scene::new(Server::Newest, "blame").await;
-    scene.topics.configure("order", &TAKES_SMALL).await;
-    // The table is full after the first event, so the second one keeps holding the position.
-    let settings = scene.settings.clone().with("parking", json!({"max_events": 1}));
+    let fixture = Scene::new(Server::Newest, "blame").await;
+    fixture.topics.configure("order", &TAKES_SMALL).await;
+    // Only one event may be parked, so the second stays in memory and holds back the confirmed position.
+    let settings = fixture.settings.clone().with("parking", json!({"max_events": 1}));
     let mut relay = Relay::streaming(&settings).await;
-    scene.write_big("order", "a", 1).await;
+    fixture.write_big("order", "a", 1).await;
     wait_listed(&settings, 1).await;
-    scene.write("order", "a", 2..=2).await;
-    let big = scene.database.id(1).await;
-    let small = scene.database.id(2).await;
-    relay.wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small).await;
+    fixture.write("order", "a", 2..=2).await;
+
+    let large_event_id = fixture.database.id(1).await;
+    let small_event_id = fixture.database.id(2).await;
+    relay
+        .wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small_event_id)
+        .await;
     let status = on_terminal(&settings, "pgoutbox status -c orders.yaml");
-    assert_line(&status, &["held by", &small, "waiting", &format!("`{big}`: an event of")]);
+    assert_line(
+        &status,
+        &["held by", &small_event_id, "waiting", &format!("`{large_event_id}`: an event of")],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_with_backticks_stays_one_argument() {
-    let scene = Scene::new(Server::Newest, "backticks").await;
-    let settings = scene.settings.clone().halting();
-    let sql = scene.database.sql();
+    let fixture = Scene::new(Server::Newest, "backticks").await;
+    let settings = fixture.settings.clone().halting();
+    let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox ALTER id TYPE text").await;
     let _relay = Relay::streaming(&settings).await;
+    // Both events have an illegal topic name. The second ID is what the first would become if its backticks were lost.
     let insert = r#"INSERT INTO outbox VALUES
         ('a`echo b`', 'no topic', '1', 't', '{"n": 1}'), ('aecho b', 'no topic', '2', 't', '{"n": 2}')"#;
     sql.run(insert).await;
@@ -96,17 +110,19 @@ async fn an_id_with_backticks_stays_one_argument() {
     for command in browser.evaluate(COMMANDS).await.as_array().unwrap() {
         assert!(command.as_str().unwrap().starts_with("pgoutbox parked "), "{command}");
     }
-    // If a fix does quote a backtick, no part of it can be copied.
+
+    // If a fix has a literal or unbalanced backtick, the web UI renders all of it as plain text without a copy button.
     for fix in ["`SELECT 'a``echo b``'`", "rename a`echo b"] {
-        let tags =
+        let render_fix_js =
             format!("import('./dom.js').then((dom) => dom.fix({fix:?}).map((it) => it.outerHTML))");
-        assert_eq!(browser.evaluate(&tags).await, json!([format!("<span>{fix}</span>")]));
+        assert_eq!(browser.evaluate(&render_fix_js).await, json!([format!("<span>{fix}</span>")]));
     }
 
+    // The suggested command, with its placeholder for the reason filled in, skips only the intended event.
     let shown = on_terminal(&settings, "pgoutbox parked show -c orders.yaml 'a`echo b`'");
     let skip = shown.lines().find(|line| line.starts_with("  pgoutbox parked skip")).unwrap();
     on_terminal(&settings, &skip.replace("WHY", "a test"));
-    assert_eq!(scene.database.parked("skipped").await, [1]);
+    assert_eq!(fixture.database.parked("skipped").await, [1]);
 }
 
 async fn wait_listed(settings: &Settings, count: usize) {
@@ -120,7 +136,8 @@ async fn open(settings: &Settings) -> Browser {
     browser
 }
 
-/// Clicks the first copy button as on plain HTTP, which has the API only on loopback, and returns what is then pasted.
+/// Clicks the first copy button without the Clipboard API, which browsers withhold from remote pages on plain HTTP.
+/// Returns the copied text, which it reads by pasting into the filter field.
 async fn copy_without_clipboard_api(browser: &mut Browser) -> Value {
     let click =
         "delete Navigator.prototype.clipboard; document.querySelector('.command button').click()";
@@ -130,10 +147,13 @@ async fn copy_without_clipboard_api(browser: &mut Browser) -> Value {
     browser.evaluate("document.querySelector('#filter').value").await
 }
 
-/// Runs a shell line on a terminal, in a directory that has the configuration as `orders.yaml`.
+/// Runs a shell command line on a pseudo-terminal, using `script(1)`, and returns its output. The working directory has the
+/// configuration as `orders.yaml`.
 fn on_terminal(settings: &Settings, line: &str) -> String {
     let dir = TempDir::new().unwrap();
     fs::write(dir.path().join("orders.yaml"), settings.text()).unwrap();
+
+    // A shell function makes `pgoutbox` run the binary under test.
     let line = format!("pgoutbox() {{ \"$PROGRAM\" \"$@\"; }}; {line}");
     let mut script = Command::new("script");
     script.args(["-qec", &line, "/dev/null"]).current_dir(&dir).stdin(Stdio::null());
