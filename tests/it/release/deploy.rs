@@ -1,5 +1,5 @@
-//! What ships beside the program must agree with it: the table of metrics, Prometheus' rules, the
-//! dashboard, the runbooks, the service.
+//! The submodules test that the files shipped with the binary agree with it: the manual and its table of metrics, the
+//! Prometheus rules and their runbooks, the Grafana dashboard, the Helm chart and the systemd units.
 
 mod dashboard;
 mod docs;
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use pgoutbox::internals::metrics::{self, Family};
 
-/// A path of this repository.
+/// Returns the absolute path of `name`, which is relative to the repository's root.
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
 }
@@ -25,8 +25,9 @@ pub(crate) fn read(name: &str) -> String {
     fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Everything that the program has.
+/// Returns every metric family that the relay exports.
 fn families() -> Vec<Family> {
+    // Rendering the metrics once registers all of them.
     metrics::metrics_at_start();
     metrics::families()
 }

@@ -1,4 +1,4 @@
-//! Runs the commands, environment and configuration of `docker-compose.yml` against local servers, without containers.
+//! Tests `docker-compose.yml` without containers, by running its commands, environment and configuration against local servers.
 
 use std::process::Command;
 
@@ -15,39 +15,46 @@ use crate::support::{
 async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     let file: Value = serde_saphyr::from_str(&read("docker-compose.yml")).unwrap();
     let services = &file["services"];
-    let service = &services["pgoutbox"];
+    let relay_service = &services["pgoutbox"];
 
+    // Take the server's settings from the `NAME=VALUE` arguments of its command.
     let options = words(&services["postgres"]["command"]).filter_map(|word| word.split_once('='));
     // Start from the default `wal_level`, which does not allow logical replication before PostgreSQL 19.
     let options: Vec<_> = [("wal_level", "replica")].into_iter().chain(options).collect();
     let postgres = PrivatePostgres::start(Server::Oldest, &options).await;
     let database = Database::create_on(&postgres.cluster(), "compose").await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "compose");
-    let http = Settings::bare(&database);
-    let local = Local::new(services, &database, &rabbit, http.http_port());
+    // These settings only supply a free port for the relay's HTTP endpoint.
+    let http_settings = Settings::bare(&database);
+    let substitutions = Local::new(services, &database, &rabbit, http_settings.http_port());
 
-    let mut queues = words(&services["queues"]["command"]).map(|word| local.translate(word));
-    run_to_end(Command::new(queues.next().unwrap()).args(queues).env("no_proxy", "*"));
+    // The service `queues` sets up RabbitMQ through its management API.
+    let mut queues_command =
+        words(&services["queues"]["command"]).map(|word| substitutions.translate(word));
+    let program = queues_command.next().unwrap();
+    run_to_end(Command::new(program).args(queues_command).env("no_proxy", "*"));
 
-    let check = words(&service["healthcheck"]["test"]).skip_while(|&word| word == "CMD");
-    let check = local.command_line(service, check);
-    let health = async || Relay::typed(&check).wait_exit().await.code();
-    assert_eq!(health().await, Some(1));
+    // The health check fails while no relay is running.
+    let check = words(&relay_service["healthcheck"]["test"]).skip_while(|&word| word == "CMD");
+    let check = substitutions.command_line(relay_service, check);
+    let healthcheck_exit_code = async || Relay::typed(&check).wait_exit().await.code();
+    assert_eq!(healthcheck_exit_code().await, Some(1));
 
     let dockerfile = read("Dockerfile");
     let entrypoint = dockerfile.lines().find_map(|line| line.strip_prefix("ENTRYPOINT ")).unwrap();
     let entrypoint: Value = serde_json::from_str(entrypoint).unwrap();
-    let run = local.command_line(service, words(&entrypoint).chain(words(&service["command"])));
+    let run = substitutions
+        .command_line(relay_service, words(&entrypoint).chain(words(&relay_service["command"])));
     let start = async || {
         let mut relay = Relay::typed(&run);
-        relay.asks(&http);
+        relay.asks(&http_settings);
         relay.wait_state("streaming").await;
         relay
     };
 
     let mut relay = start().await;
-    assert_eq!(health().await, Some(0));
-    assert_check_button_works(http.http_port());
+    assert_eq!(healthcheck_exit_code().await, Some(0));
+    assert_check_button_works(http_settings.http_port());
     delivered_to_kafka(&database, aggregate_of).await;
     assert_eq!(relay.terminate().await.code(), Some(0));
 
@@ -56,16 +63,18 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     assert_payment_is_delivered(&database, &rabbit).await;
 }
 
-/// Uses the token in the file's header. The `Host` header makes the request remote, as a published port does.
+/// Sends the request of the web UI's check button, with the token that the opening comment of `docker-compose.yml` gives.
+/// The `Host` header makes the relay treat the request as remote, like one through a published container port.
 fn assert_check_button_works(port: u16) {
     let file = read("docker-compose.yml");
-    let token = file.split("the token `").nth(1).unwrap().split('`').next().unwrap();
+    let after_opening_backtick = file.split("the token `").nth(1).unwrap();
+    let token = after_opening_backtick.split('`').next().unwrap();
     let mut curl = Command::new("curl");
     curl.args(["-fsS", "--noproxy", "*", "-H", "Host: gateway", "--json", "{}"]);
     run_to_end(curl.args(["--oauth2-bearer", token, &format!("http://127.0.0.1:{port}/check")]));
 }
 
-/// Maps addresses, credentials and paths inside the containers to their local equivalents.
+/// Pairs of an address, credential or path inside the containers and its local equivalent. They are applied in order.
 struct Local(Vec<(String, String)>);
 
 impl Local {
@@ -79,12 +88,18 @@ impl Local {
             .join(":");
         let volume: Vec<_> =
             services["pgoutbox"]["volumes"][0].as_str().unwrap().split(':').collect();
-        // The relay would inherit a missing variable from the test's environment.
-        for reference in read(volume[0]).split("${env:").skip(1) {
+        let host_config_path = volume[0];
+        let container_config_path = volume[1];
+
+        // The service must set every variable that the configuration references. Otherwise the relay would inherit it from
+        // the test's environment, and the omission would go unnoticed.
+        for reference in read(host_config_path).split("${env:").skip(1) {
             let name = reference.split([':', '}']).next().unwrap();
             assert!(services["pgoutbox"]["environment"][name].is_string(), "{name} is not set");
         }
+
         Self(vec![
+            // Compose escapes a dollar sign by doubling it.
             ("$$".into(), "$".into()),
             (
                 format!("postgres://postgres:{password}@postgres:5432/postgres"),
@@ -94,10 +109,11 @@ impl Local {
             (format!("amqp://{login}@rabbitmq:5672/%2f"), rabbit.admin_url()),
             ("http://rabbitmq:15672".into(), rabbit.node().management.url()),
             (format!("-u {login}"), "-u guest:guest".into()),
+            // `%2f` is the default virtual host, and 7432 is the relay's default HTTP port.
             ("%2f".into(), rabbit.name().into()),
             (":7432".into(), format!(":{http_port}")),
             // Tests run in the repository's root, which is also the base of the volume's relative path.
-            (volume[1].into(), volume[0].into()),
+            (container_config_path.into(), host_config_path.into()),
         ])
     }
 
@@ -105,7 +121,7 @@ impl Local {
         self.0.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
     }
 
-    /// A shell command line that runs `command` with the environment of `service`.
+    /// Returns a shell command line that runs `command` with the environment of `service`.
     fn command_line<'a>(&self, service: &Value, command: impl Iterator<Item = &'a str>) -> String {
         let variables = service["environment"].as_object().unwrap().iter();
         let variables =

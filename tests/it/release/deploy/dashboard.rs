@@ -1,4 +1,5 @@
-//! `deploy/grafana`.
+//! Tests the Grafana dashboard in `deploy/grafana`: its layout, its variables, and that its queries are valid PromQL and
+//! use exactly the metrics that the relay exports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,10 +12,12 @@ use tempfile::TempDir;
 use super::promtool::promtool;
 use super::{families, promql, read};
 
-/// A question that a panel asks.
+/// A PromQL query of a panel.
 struct Query {
+    /// The panel's title.
     panel: String,
     expression: String,
+    /// The legend's template, which refers to labels as `{{name}}`.
     legend: String,
 }
 
@@ -29,7 +32,7 @@ fn panels(dashboard: &Value) -> &[Value] {
 fn queries() -> Vec<Query> {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let dashboard = dashboard();
-    let of_panel = |panel: &Value| -> Vec<Query> {
+    let queries_of_panel = |panel: &Value| -> Vec<Query> {
         let targets = panel["targets"].as_array().cloned().unwrap_or_default();
         assert!(panel["type"] == "row" || !targets.is_empty(), "{panel} asks for nothing");
         let query = |target: &Value| Query {
@@ -39,7 +42,7 @@ fn queries() -> Vec<Query> {
         };
         targets.iter().map(query).collect()
     };
-    panels(&dashboard).iter().flat_map(of_panel).collect()
+    panels(&dashboard).iter().flat_map(queries_of_panel).collect()
 }
 
 #[test]
@@ -48,15 +51,16 @@ fn panels_have_ids_and_places_of_their_own() {
     let panels = panels(&dashboard);
     let ids: BTreeSet<u64> = panels.iter().map(|panel| panel["id"].as_u64().unwrap()).collect();
     assert_eq!(ids.len(), panels.len());
-    let mut taken = BTreeMap::new();
+    // Grafana's grid is 24 columns wide.
+    let mut title_by_cell = BTreeMap::new();
     for panel in panels {
-        let side = |name: &str| panel["gridPos"][name].as_u64().unwrap();
-        for (x, y) in (side("x")..side("x") + side("w"))
-            .flat_map(|x| (side("y")..side("y") + side("h")).map(move |y| (x, y)))
-        {
-            assert!(x < 24, "{} is too far to the right", panel["title"]);
-            let before = taken.insert((x, y), &panel["title"]);
-            assert_eq!(before, None, "{} lies on it", panel["title"]);
+        let grid = |name: &str| panel["gridPos"][name].as_u64().unwrap();
+        for x in grid("x")..grid("x") + grid("w") {
+            for y in grid("y")..grid("y") + grid("h") {
+                assert!(x < 24, "{} is too far to the right", panel["title"]);
+                let overlapped = title_by_cell.insert((x, y), &panel["title"]);
+                assert_eq!(overlapped, None, "{} lies on it", panel["title"]);
+            }
         }
     }
 }
@@ -70,25 +74,28 @@ fn it_can_be_used_with_any_data_source_and_relay() {
     for panel in panels(&dashboard).iter().filter(|panel| panel["type"] != "row") {
         assert_eq!(panel["datasource"]["uid"], "${datasource}", "{}", panel["title"]);
     }
+
+    // Every metric in a query must be filtered by both variables.
     for Query { panel, expression, .. } in queries() {
-        let selected = expression.matches("pgoutbox_").count();
-        assert_eq!(expression.matches(r#"relay=~"$relay""#).count(), selected, "{panel}");
-        assert_eq!(expression.matches(r#"shard=~"$shard""#).count(), selected, "{panel}");
+        let metric_count = expression.matches("pgoutbox_").count();
+        assert_eq!(expression.matches(r#"relay=~"$relay""#).count(), metric_count, "{panel}");
+        assert_eq!(expression.matches(r#"shard=~"$shard""#).count(), metric_count, "{panel}");
     }
-    // An unsharded relay has no such label, and only this value matches its absence.
-    assert_eq!(variables[2]["allValue"], ".*");
+    // An unsharded relay has no `shard` label, so the choice "All" must also match an absent label.
+    let shard_variable = &variables[2];
+    assert_eq!(shard_variable["allValue"], ".*");
 }
 
 #[test]
 fn it_asks_for_what_there_is() {
     let families = families();
-    let label = Regex::new(r"\{\{\s*(\w+)\s*\}\}").unwrap();
+    let legend_placeholder = Regex::new(r"\{\{\s*(\w+)\s*\}\}").unwrap();
     for Query { panel, expression, legend } in queries() {
-        let offences = promql::offences(&expression, &families);
-        assert!(offences.is_empty(), "{panel}: {offences:#?}");
-        let known = promql::labels(&expression, &families);
-        for label in label.captures_iter(&legend) {
-            assert!(known.contains(&label[1]), "{panel}: no label `{}`", &label[1]);
+        let unknown_names = promql::offences(&expression, &families);
+        assert!(unknown_names.is_empty(), "{panel}: {unknown_names:#?}");
+        let result_labels = promql::labels(&expression, &families);
+        for label in legend_placeholder.captures_iter(&legend) {
+            assert!(result_labels.contains(&label[1]), "{panel}: no label `{}`", &label[1]);
         }
     }
 }
@@ -97,13 +104,13 @@ fn it_asks_for_what_there_is() {
 fn it_shows_every_metric() {
     let families = families();
     let queries = queries();
-    let asked = queries.iter().flat_map(|query| promql::named(&query.expression, &families));
-    let asked: BTreeSet<&str> = asked.map(|family| family.name.as_str()).collect();
+    let queried = queries.iter().flat_map(|query| promql::named(&query.expression, &families));
+    let queried: BTreeSet<&str> = queried.map(|family| family.name.as_str()).collect();
     let all: BTreeSet<&str> = families.iter().map(|family: &Family| family.name.as_str()).collect();
-    assert_eq!(all.difference(&asked).collect::<Vec<_>>(), Vec::<&&str>::new());
+    assert_eq!(all.difference(&queried).collect::<Vec<_>>(), Vec::<&&str>::new());
 }
 
-/// Rules are the expressions that promtool parses without a server.
+/// The queries are wrapped in recording rules, because promtool can parse those without a server.
 #[test]
 fn promtool_takes_its_queries() {
     let rules: Vec<Value> = queries()
@@ -111,11 +118,13 @@ fn promtool_takes_its_queries() {
         .enumerate()
         .map(|(index, query)| {
             let expression = query.expression.replace("$__rate_interval", "5m");
+            // `$relay` and `$shard` appear within strings and can stay. No other Grafana variable may remain.
             let rest = expression.replace("$relay", "").replace("$shard", "");
             assert!(!rest.contains('$'), "{expression}");
             json!({"record": format!("query_{index}"), "expr": expression})
         })
         .collect();
+
     let directory = TempDir::new().unwrap();
     let file = json!({"groups": [{"name": "dashboard", "rules": rules}]});
     fs::write(directory.path().join("rules.yml"), file.to_string()).unwrap();

@@ -1,4 +1,5 @@
-//! The documentation agrees with the repository and the binary.
+//! The submodules test that the documentation agrees with the repository and the binary. This module finds the files
+//! that they check.
 
 mod markdown;
 mod shell;
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use super::path;
 
-/// All files below `directory`, except hidden files, build output and symbolic links.
+/// Returns all files below `directory`, except hidden files, build output and symbolic links.
 ///
 /// This does not ask git, because the tests also run in a source archive.
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -36,7 +37,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The path and text of every Markdown file in the repository.
+/// Returns the path and text of every Markdown file in the repository.
 fn pages() -> Vec<(PathBuf, String)> {
     let pages = files(&path("")).into_iter().filter(|file| is_markdown(file));
     pages.map(|page| (page.clone(), fs::read_to_string(page).unwrap())).collect()

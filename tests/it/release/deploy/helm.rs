@@ -1,4 +1,13 @@
-//! `deploy/helm`. Helm itself runs in `make helm`; here are its results, in `tests/helm`.
+//! Tests the Helm chart in `deploy/helm` without running Helm. `make helm` renders each `tests/helm/NAME.values.yaml` to
+//! `tests/helm/NAME.yaml`. These tests inspect those files, and verify by checksum that they are up to date.
+//!
+//! | Release | Values |
+//! |---|---|
+//! | `small` | The example in the chart's README |
+//! | `full` | Many optional values, including hooks and additions to the pods |
+//! | `shards` | Three shards |
+//! | `older` | An image before 0.3.0, which cannot derive its listen address from `PGOUTBOX_POD_IP` |
+//! | `tls` | An HTTP endpoint with TLS |
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,25 +21,27 @@ use tempfile::TempDir;
 use super::{path, read};
 
 const CHART: &str = "deploy/helm/pgoutbox";
+/// The releases whose configurations are passed to the binary.
 const RENDERED: [&str; 4] = ["small", "full", "shards", "older"];
 
-/// The objects that Helm makes of `tests/helm/NAME.values.yaml`.
-fn objects(name: &str) -> Vec<Value> {
-    let text = read(&format!("tests/helm/{name}.yaml"));
+/// Returns the Kubernetes objects of a rendered release.
+fn objects(release: &str) -> Vec<Value> {
+    let text = read(&format!("tests/helm/{release}.yaml"));
     let documents = text.split("---\n").filter(|document| !document.trim().is_empty());
     documents.map(|document| serde_saphyr::from_str(document).unwrap()).collect()
 }
 
-fn deployment(name: &str) -> Value {
-    objects(name).into_iter().find(|object| object["kind"] == "Deployment").unwrap()
+fn deployment(release: &str) -> Value {
+    objects(release).into_iter().find(|object| object["kind"] == "Deployment").unwrap()
 }
 
-/// The object of this kind and name in the release with three shards.
+/// Returns the object of this kind and name in the release `shards`.
 fn sharded(kind: &str, name: &str) -> Value {
-    let is_it = |it: &Value| it["kind"] == kind && it["metadata"]["name"] == name;
-    objects("shards").into_iter().find(is_it).unwrap_or_else(|| panic!("no {kind} `{name}`"))
+    let is_wanted = |object: &Value| object["kind"] == kind && object["metadata"]["name"] == name;
+    objects("shards").into_iter().find(is_wanted).unwrap_or_else(|| panic!("no {kind} `{name}`"))
 }
 
+/// Returns the first container of a Deployment or Job.
 fn container(workload: &Value) -> &Value {
     &workload["spec"]["template"]["spec"]["containers"][0]
 }
@@ -40,7 +51,7 @@ fn variable<'a>(workload: &'a Value, name: &str) -> Option<&'a str> {
     variables.iter().find(|it| it["name"] == name).map(|it| it["value"].as_str().unwrap())
 }
 
-/// A probe as the kubelet makes it.
+/// An HTTP probe of the relay's container. The rollout tests use it to poll a relay as the kubelet would.
 #[derive(Clone, Debug)]
 pub(crate) struct Probe {
     pub(crate) path: String,
@@ -48,7 +59,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// The relay's `startupProbe`, `readinessProbe` or `livenessProbe`.
+    /// Reads the probe `name` from the chart: `startupProbe`, `readinessProbe` or `livenessProbe`.
     pub(crate) fn of_chart(name: &str) -> Self {
         let deployment = deployment("small");
         let probe = &deployment["spec"]["template"]["spec"]["containers"][0][name];
@@ -59,8 +70,10 @@ impl Probe {
 
 #[test]
 fn what_is_rendered_was_made_from_the_chart_as_it_is() {
+    // The checksum file must list every input and output of `make helm`. Each line has a hash, two spaces and a path.
     let sums = read("tests/helm/SHA256SUMS");
-    let summed: BTreeSet<_> = sums.lines().map(|line| line.split_once("  ").unwrap().1).collect();
+    let listed_files: BTreeSet<_> =
+        sums.lines().map(|line| line.split_once("  ").unwrap().1).collect();
     let mut files = BTreeSet::new();
     for folder in [CHART, &format!("{CHART}/templates"), "tests/helm"] {
         let entries = fs::read_dir(path(folder)).unwrap().map(|entry| entry.unwrap());
@@ -69,7 +82,8 @@ fn what_is_rendered_was_made_from_the_chart_as_it_is() {
         let names = names.filter(|name| name != "SHA256SUMS" && !name.ends_with(".md"));
         files.extend(names.map(|name| format!("{folder}/{name}")));
     }
-    assert_eq!(summed, files.iter().map(String::as_str).collect(), "run `make helm`");
+    assert_eq!(listed_files, files.iter().map(String::as_str).collect(), "run `make helm`");
+
     let check = ["--check", "--quiet", "tests/helm/SHA256SUMS"];
     let output = Command::new("sha256sum").args(check).current_dir(path(".")).output().unwrap();
     let changed = String::from_utf8_lossy(&output.stdout);
@@ -88,26 +102,26 @@ fn the_chart_is_of_this_version() {
     assert_eq!(chart["appVersion"], env!("CARGO_PKG_VERSION"));
 }
 
-/// What a user reads first is what is rendered here.
 #[test]
 fn the_readme_begins_with_values_that_work() {
     let readme = read(&format!("{CHART}/README.md"));
-    let example = readme.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
+    let after_opening_fence = readme.split("```yaml\n").nth(1).unwrap();
+    let example = after_opening_fence.split("```").next().unwrap();
     let values: Value = serde_saphyr::from_str(&read("tests/helm/small.values.yaml")).unwrap();
     assert_eq!(serde_saphyr::from_str::<Value>(example).unwrap(), values);
 }
 
-/// In the directory that the pods have, with the secrets as variables and as files.
+/// The test imitates a pod, which has its secrets in environment variables and in files beside the configuration.
 #[test]
 fn the_relay_takes_the_configuration_of_each_config_map() {
     for name in RENDERED {
         let objects = objects(name);
         let maps: Vec<_> = objects.iter().filter(|it| it["kind"] == "ConfigMap").collect();
         assert!(!maps.is_empty());
-        for map in maps {
+        for config_map in maps {
             let directory = TempDir::new().unwrap();
             let file = directory.path().join("pgoutbox.yaml");
-            fs::write(&file, map["data"]["pgoutbox.yaml"].as_str().unwrap()).unwrap();
+            fs::write(&file, config_map["data"]["pgoutbox.yaml"].as_str().unwrap()).unwrap();
             fs::write(directory.path().join("password"), "secret\n").unwrap();
             let output = Command::new(env!("CARGO_BIN_EXE_pgoutbox"))
                 .args(["config", "show"])
@@ -118,8 +132,10 @@ fn the_relay_takes_the_configuration_of_each_config_map() {
                 .unwrap();
             let errors = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.success(), "{name}: {errors}");
+
             let shown = String::from_utf8(output.stdout).unwrap();
             let shown: Value = serde_saphyr::from_str(&shown).unwrap();
+            // The pod's IP is an IPv6 address, so the relay listens on IPv6 unless the chart has set an address.
             let listen = if name == "older" { "0.0.0.0:7432" } else { "[::]:7432" };
             assert_eq!(shown["http"]["listen"], listen);
         }
@@ -129,21 +145,21 @@ fn the_relay_takes_the_configuration_of_each_config_map() {
 #[test]
 fn only_an_image_that_may_be_older_gets_a_listen_address() {
     for (name, listen) in [("older", json!("0.0.0.0:7432")), ("full", Value::Null)] {
-        let map = objects(name).into_iter().find(|it| it["kind"] == "ConfigMap").unwrap();
+        let config_map = objects(name).into_iter().find(|it| it["kind"] == "ConfigMap").unwrap();
         let config: Value =
-            serde_saphyr::from_str(map["data"]["pgoutbox.yaml"].as_str().unwrap()).unwrap();
+            serde_saphyr::from_str(config_map["data"]["pgoutbox.yaml"].as_str().unwrap()).unwrap();
         assert_eq!(config["http"]["listen"], listen, "{name}");
         assert_eq!(config["http"]["token"], "${env:HTTP_TOKEN}", "{name}");
     }
 }
 
-/// After `grace_period` the relay still confirms, and closes its connections.
+/// The pod gets 10 s more than the relay's `grace_period`, after which the relay still confirms and closes its connections.
 #[test]
 fn a_pod_has_the_time_that_its_relay_takes_to_stop() {
-    for (name, grace) in [("small", 25), ("full", 60), ("shards", 5)] {
+    for (name, relay_grace_seconds) in [("small", 25), ("full", 60), ("shards", 5)] {
         let seconds =
             &deployment(name)["spec"]["template"]["spec"]["terminationGracePeriodSeconds"];
-        assert_eq!(*seconds, grace + 10, "{name}");
+        assert_eq!(*seconds, relay_grace_seconds + 10, "{name}");
     }
 }
 
@@ -160,6 +176,7 @@ fn each_shard_has_its_own_pods_port_and_disruption_budget() {
         assert_eq!(deployment["spec"]["replicas"], 2);
         assert_eq!(variable(&deployment, "PGOUTBOX_SHARD"), Some(index.to_string().as_str()));
         assert_eq!(variable(&deployment, "PGOUTBOX_SHARDS"), Some("3"));
+        // Each shard adds its index to the default HTTP port.
         assert_eq!(container(&deployment)["ports"][0]["containerPort"], 7432 + index);
     }
 }
@@ -173,12 +190,14 @@ fn hooks_cover_all_shards() {
     }
 }
 
-/// `init` refuses a count that differs from the stored one.
+/// `reshard` must run first, because `init` refuses a shard count that differs from the stored one.
 #[test]
 fn an_upgrade_reshards_before_init() {
     let job = sharded("Job", "shop-pgoutbox-reshard");
     assert_eq!(job["metadata"]["annotations"]["helm.sh/hook"], "pre-upgrade");
     assert_eq!(container(&job)["args"], json!(["reshard", "--to", "3", "--url", "$(ADMIN_URL)"]));
+
+    // Helm runs hooks in ascending order of weight, which is 0 by default.
     let weight = |kind, command| -> i32 {
         let hook = sharded(kind, &format!("shop-pgoutbox-{command}"));
         let weight = &hook["metadata"]["annotations"]["helm.sh/hook-weight"];
@@ -196,15 +215,18 @@ fn a_configuration_given_as_text_is_unchanged() {
     }
 }
 
+/// The expected values combine the chart's own with those of `tests/helm/full.values.yaml`.
 #[test]
 fn pod_values_are_added_to_those_of_relays_and_hooks() {
     let objects = objects("full");
     let workloads: Vec<_> =
         objects.iter().filter(|it| it["spec"]["template"].is_object()).collect();
+    // They are the relay's Deployment and two hook Jobs.
     assert_eq!(workloads.len(), 3);
     let names = |list: &Value| -> Value {
         list.as_array().unwrap().iter().map(|it| it["name"].clone()).collect()
     };
+
     for workload in workloads {
         let template = &workload["spec"]["template"];
         let container = container(workload);
@@ -223,21 +245,27 @@ fn pod_values_are_added_to_those_of_relays_and_hooks() {
         );
         assert_eq!(container["envFrom"][0]["configMapRef"]["name"], "proxy");
         assert_eq!(container["envFrom"][1]["secretRef"]["name"], "shop");
+        // Only the hooks get the administrator's secret, and only they are never restarted.
         let is_job = workload["kind"] == "Job";
-        assert_eq!(container["envFrom"][2]["secretRef"]["name"] == "shop-admin", is_job);
-        assert_eq!(pod["restartPolicy"] == "Never", is_job);
+        let has_admin_secret = container["envFrom"][2]["secretRef"]["name"] == "shop-admin";
+        let never_restarts = pod["restartPolicy"] == "Never";
+        assert_eq!(has_admin_secret, is_job);
+        assert_eq!(never_restarts, is_job);
 
-        // A hook's account must exist while the hook runs.
-        let is_own = |it: &&Value| {
-            it["kind"] == "ServiceAccount" && it["metadata"]["name"] == pod["serviceAccountName"]
+        // A hook's service account must exist while the hook runs, so it must be a hook of the same phase.
+        let is_account_of_pod = |object: &&Value| {
+            object["kind"] == "ServiceAccount"
+                && object["metadata"]["name"] == pod["serviceAccountName"]
         };
-        let annotations = &objects.iter().find(is_own).unwrap()["metadata"]["annotations"];
+        let annotations =
+            &objects.iter().find(is_account_of_pod).unwrap()["metadata"]["annotations"];
         assert_eq!(
             annotations["helm.sh/hook"],
             workload["metadata"]["annotations"]["helm.sh/hook"]
         );
         assert!(annotations["eks.amazonaws.com/role-arn"].is_string());
     }
+
     let labels = &deployment("full")["spec"]["template"]["metadata"]["labels"];
     assert_eq!(
         labels["app.kubernetes.io/name"], "pgoutbox",

@@ -1,4 +1,5 @@
-//! `docs/cli.md` is generated from `--help`.
+//! Generates `docs/cli.md` from the `--help` output of every command, and tests that the committed page is up to date.
+//! With `PGOUTBOX_UPDATE_DOCS` set, the test rewrites the page.
 
 use std::process::Command;
 use std::sync::LazyLock;
@@ -27,7 +28,7 @@ Every command that reads a configuration takes these options, so the sections be
 | `-h`, `--help` | Print help |
 ";
 
-/// The entry of a common option in the help, with the indented lines that describe it.
+/// Matches the entry of a common option in the help, including its description, which is indented by ten spaces.
 static COMMON_OPTION: LazyLock<Regex> = LazyLock::new(|| {
     let first_line = r"(?:  -c, --config <FILE>|      --shard <INDEX>|  -h, --help).*\n";
     Regex::new(&format!(r"(?m)^{first_line}(?:\n? {{10}}.*\n)*")).unwrap()
@@ -41,27 +42,33 @@ fn the_page_matches_the_help() {
         sections(&["pgoutbox"])
     );
     assert!(generated.contains("\n### pgoutbox parked skip\n"), "nested commands are missing");
+
     if env::var_os("PGOUTBOX_UPDATE_DOCS").is_some() {
         fs::write(path(PAGE), &generated).unwrap();
     }
+
     let page = read(PAGE);
     let difference = page.lines().zip(generated.lines()).find(|(old, new)| old != new);
     assert!(page == generated, "{PAGE} is out of date at {difference:?}; run `{REGENERATE}`");
 }
 
-/// The section for a command, followed by those for its subcommands.
-fn sections(words: &[&str]) -> String {
-    // Help output includes the current values of environment variables.
+/// Returns the Markdown sections of a command, such as `["pgoutbox", "parked"]`, and of all its subcommands.
+fn sections(command_path: &[&str]) -> String {
+    // Clear the environment, because the help shows the current values of environment variables.
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
-    let help = run_to_end(command.env_clear().args(&words[1..]).arg("--help"));
+    let help = run_to_end(command.env_clear().args(&command_path[1..]).arg("--help"));
     let lines: Vec<_> = help.trim_end().lines().map(str::trim_end).collect();
-    let level = "#".repeat(words.len().max(2));
+
+    let heading_prefix = "#".repeat(command_path.len().max(2));
     let shown = without_common_options(&format!("{}\n", lines.join("\n")));
-    let mut text = format!("\n{level} {}\n\n```text\n{shown}\n```\n", words.join(" "));
-    let list = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
-    let names = list.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+    let mut text =
+        format!("\n{heading_prefix} {}\n\n```text\n{shown}\n```\n", command_path.join(" "));
+    // Each indented line below `Commands:` starts with a subcommand. A continuation line is indented further, and so
+    // yields an empty name.
+    let command_lines = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
+    let names = command_lines.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
-        text += &sections(&[words, &[name]].concat());
+        text += &sections(&[command_path, &[name]].concat());
     }
     text
 }

@@ -1,4 +1,5 @@
-//! The YAML examples are valid configurations, and quoted code is current.
+//! Tests that the YAML examples in the documentation are valid configurations, and that code which a page quotes from a
+//! file is still in that file. Lower bounds on the counts catch a search that no longer finds the examples.
 
 use pgoutbox::internals::config::Config;
 use serde_json::{Value, json};
@@ -17,7 +18,8 @@ fn yaml_examples_load() {
     for (page, text) in pages() {
         for block in blocks(&text, "yaml") {
             match load(&block) {
-                Ok(config) => loaded += usize::from(config.is_some()),
+                Ok(Some(_)) => loaded += 1,
+                Ok(None) => {}
                 Err(error) => errors.push(format!("{}: {error}\n{block}", page.display())),
             }
         }
@@ -34,21 +36,25 @@ fn a_misspelled_key_in_an_excerpt_is_detected() {
 
 #[test]
 fn quoted_code_is_in_its_file() {
+    // A quote is the word "From" and a link to the file, followed by a code block.
     let quote = regex::Regex::new(r"(?s)From \[\S+\]\((\S+)\):\n\n```\w*\n(.*?)```").unwrap();
     let mut count = 0;
     for (page, text) in pages() {
         for found in quote.captures_iter(&text) {
-            let file = std::fs::read_to_string(page.with_file_name(&found[1])).unwrap();
-            assert!(file.contains(&found[2]), "{} differs from {}", page.display(), &found[1]);
+            let linked_path = &found[1];
+            let quoted_code = &found[2];
+            let file = std::fs::read_to_string(page.with_file_name(linked_path)).unwrap();
+            assert!(file.contains(quoted_code), "{} differs from {}", page.display(), linked_path);
             count += 1;
         }
     }
     assert!(count > 15, "only {count} quotes");
 }
 
-/// Loads a configuration, or the one in Helm values. Other YAML only has to parse, and gives `None`.
+/// Parses `block` as a relay configuration, or as Helm values that have one under `config`. Returns `None` for any other
+/// valid YAML.
 fn load(block: &str) -> Result<Option<Config>, String> {
-    // The secret files of the examples do not exist here.
+    // The examples' secret files do not exist here, so substitute a value that is long enough for any secret.
     let block =
         regex::Regex::new(r"\$\{file:[^}]+\}").unwrap().replace_all(block, "secret".repeat(6));
     let document: Value = serde_saphyr::from_str(&block).map_err(|error| error.to_string())?;
@@ -56,33 +62,45 @@ fn load(block: &str) -> Result<Option<Config>, String> {
     if !SECTIONS.iter().any(|section| example.get(section).is_some()) {
         return Ok(None);
     }
+
     let is_complete = ["/source/postgres/url", "/source/cassandra"]
         .iter()
-        .any(|it| document.pointer(it).is_some());
+        .any(|pointer| document.pointer(pointer).is_some());
     let text = if is_complete { block.into_owned() } else { completed(example.clone()) };
-    let config = Config::parse(&text, None, &|name| {
-        (!name.starts_with("PGOUTBOX_")).then(|| {
-            match name {
-                "KAFKA_BROKERS" => "kafka.invalid:9092",
-                "AMQP_URL" => "amqp://rabbitmq.invalid",
-                "RELAY_HTTP" => "127.0.0.1:7432",
-                _ => "secret",
-            }
-            .to_owned()
-        })
-    });
+    let config_path = None;
+    let config = Config::parse(&text, config_path, &example_variable);
     config.map(Some).map_err(|error| error.to_string())
+}
+
+/// Returns a placeholder for an environment variable of an example. The relay's own variables stay unset.
+fn example_variable(name: &str) -> Option<String> {
+    if name.starts_with("PGOUTBOX_") {
+        return None;
+    }
+    let value = match name {
+        "KAFKA_BROKERS" => "kafka.invalid:9092",
+        "AMQP_URL" => "amqp://rabbitmq.invalid",
+        "RELAY_HTTP" => "127.0.0.1:7432",
+        _ => "secret",
+    };
+    Some(value.to_owned())
 }
 
 /// Adds the required settings that an excerpt omits.
 fn completed(mut excerpt: Value) -> String {
-    let default = |value: &mut Value, default: Value| {
+    let set_if_missing = |value: &mut Value, default: Value| {
         if value.is_null() {
             *value = default;
         }
     };
-    default(&mut excerpt["source"]["postgres"]["url"], json!("postgres://relay@db.invalid/shop"));
-    default(&mut excerpt["source"]["postgres"]["slot"], json!("orders"));
-    default(&mut excerpt["sinks"], json!({"events": {"kafka": {"brokers": "kafka.invalid:9092"}}}));
+    set_if_missing(
+        &mut excerpt["source"]["postgres"]["url"],
+        json!("postgres://relay@db.invalid/shop"),
+    );
+    set_if_missing(&mut excerpt["source"]["postgres"]["slot"], json!("orders"));
+    set_if_missing(
+        &mut excerpt["sinks"],
+        json!({"events": {"kafka": {"brokers": "kafka.invalid:9092"}}}),
+    );
     excerpt.to_string()
 }

@@ -1,4 +1,5 @@
-//! References to files and headings resolve.
+//! Tests that links in the documentation, and references to it from other files, point to existing files and headings.
+//! Lower bounds on the counts catch a search that no longer finds the links.
 
 use std::fs;
 use std::path::Path;
@@ -31,12 +32,13 @@ fn pages_named_in_code_and_configuration_exist() {
     let reference = Regex::new(r"\bdocs/[\w/-]+\.md(#[\w-]+)?").unwrap();
     let mut checked = 0;
     let mut broken = Vec::new();
-    // `files` omits hidden folders. The links of Markdown pages are checked above.
+    // `files_below` omits hidden folders, so add `.github`. The links of Markdown pages are checked above.
     let workflows = files(&path(".github"));
     for file in files(&path("")).into_iter().chain(workflows).filter(|file| !is_markdown(file)) {
         let bytes = fs::read(&file).unwrap();
         for link in reference.find_iter(&String::from_utf8_lossy(&bytes)) {
             checked += 1;
+            // These references are relative to the repository's root, like a link in its README.
             if !resolves(&path("README.md"), link.as_str()) {
                 broken.push(format!("{}: {}", file.display(), link.as_str()));
             }
@@ -61,7 +63,7 @@ fn the_contents_list_every_page() {
     assert!(unlisted.is_empty(), "docs/README.md does not list {unlisted:?}");
 }
 
-/// Messages of released binaries send their readers to these pages.
+/// Released binaries mention these pages in their messages, so the pages must not be renamed or removed.
 #[test]
 fn pages_that_releases_name_still_exist() {
     let names = "cassandra configuration connection-strings debezium frameworks inbox kafka nats \
@@ -71,6 +73,7 @@ fn pages_that_releases_name_still_exist() {
     }
 }
 
+/// Returns whether the file that `link` names relative to `page` exists, and has the link's anchor if there is one.
 fn resolves(page: &Path, link: &str) -> bool {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };

@@ -1,46 +1,54 @@
-//! Extracts code blocks, links and anchors from Markdown.
+//! Extracts code blocks, links and anchors from Markdown, for the tests of the documentation.
 
 use std::sync::LazyLock;
 
 use regex::Regex;
 
+/// Matches a fenced code block, and captures its indentation, its language and its content.
 static FENCED: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?ms)^( *)```(\w*)\n(.*?)^ *```$").unwrap());
 
-/// A code span, which hides anything in it, an inline link, or a link definition.
+/// Matches an inline link, with its target in group 1, or a link definition, with its target in group 2. It also matches
+/// a code span without capturing anything, so that text within the span is not taken for a link.
 static LINK: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?m)`[^`]*`|\]\(([^)\s]+)[^)]*\)|^\[[^\]]+\]: +(\S+)").unwrap());
 
-/// The fenced code blocks in `language`, without the indentation of their fences.
+/// Returns the content of each fenced code block in `language`, without the indentation of its fence.
 pub(super) fn blocks(page: &str, language: &str) -> Vec<String> {
-    let blocks = FENCED.captures_iter(page).filter(|block| &block[2] == language);
-    blocks
-        .map(|block| {
-            let lines = block[3].split_inclusive('\n');
-            lines.map(|line| line.strip_prefix(&block[1]).unwrap_or(line)).collect()
-        })
-        .collect()
+    let mut found = Vec::new();
+    for block in FENCED.captures_iter(page) {
+        let (_, [indentation, block_language, content]) = block.extract();
+        if block_language == language {
+            let lines = content.split_inclusive('\n');
+            let unindented: String =
+                lines.map(|line| line.strip_prefix(indentation).unwrap_or(line)).collect();
+            found.push(unindented);
+        }
+    }
+    found
 }
 
-/// The text below a second-level heading, up to the next one.
+/// Returns the text below a second-level heading, up to the next one.
 pub(super) fn section(page: &str, heading: &str) -> String {
     let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
     rest.split("\n## ").next().unwrap().to_owned()
 }
 
-/// The targets of all links and images.
+/// Returns the targets of all links and images.
 pub(super) fn links(page: &str) -> Vec<String> {
     let prose = FENCED.replace_all(page, "");
     let targets = LINK.captures_iter(&prose).filter_map(|link| link.get(1).or(link.get(2)));
     targets.map(|target| target.as_str().to_owned()).collect()
 }
 
-/// The anchor of each heading, as GitHub generates it.
+/// Returns the anchor of each heading, as GitHub generates it.
 pub(super) fn anchors(page: &str) -> Vec<String> {
     let mut anchors = Vec::new();
     for line in FENCED.replace_all(page, "").lines().filter(|line| line.starts_with('#')) {
         let mut slug = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         slug.retain(|c| c.is_alphanumeric() || "-_".contains(c));
+
+        // A repeated heading gets the first free suffix of `-1`, `-2` and so on.
         let mut candidates = [slug.clone()].into_iter().chain((1..).map(|n| format!("{slug}-{n}")));
         anchors.push(candidates.find(|anchor| !anchors.contains(anchor)).unwrap());
     }

@@ -1,4 +1,4 @@
-//! The commands and the configuration in `docs/production.md` work as printed.
+//! Tests that the commands and the configuration in `docs/production.md` work as printed.
 //!
 //! The test replaces only addresses, passwords and `/etc/pgoutbox`. A shell function stands in for
 //! systemd, which `make test-dist` covers.
@@ -17,7 +17,7 @@ use crate::support::{
     Topics, Webhook,
 };
 
-/// Accepts only the page's command, and then does what the unit's `ExecStart` does.
+/// A stand-in for `systemctl` that accepts only the page's arguments, and then starts the relay as the unit would.
 const SYSTEMCTL: &str = r#"
 systemctl() {
     [[ $* == 'enable --now pgoutbox' ]]
@@ -58,14 +58,16 @@ async fn the_commands_deploy_a_relay_over_tls() {
 
     let output = shell::run(directory, &format!("{SYSTEMCTL}{log_in}{}", remaining.concat())).await;
 
+    // The page's commands send one test event to a topic of six partitions, and one test alert.
     let topics = Topics::named(&kafka.brokers(), "outbox.event.smoke-test");
     assert_eq!(Reader::new(&topics).read_to_end().len(), 1, "{output}");
+    // The empty suffix selects the topic with exactly the name above.
     assert_eq!(topics.partitions(""), 6);
     let alerts = format!("{:?}", alertmanager.requests());
     assert!(alerts.contains("PgoutboxTest"), "{alerts}");
 }
 
-/// A server with TLS and the application's database, but without logical replication.
+/// Starts a server with TLS and the application's database, but without logical replication.
 async fn start_unprepared_postgres(certificates: &Certificates) -> PrivatePostgres {
     let certificate = certificates.certificate();
     let key = certificates.key();

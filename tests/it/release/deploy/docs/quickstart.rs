@@ -1,4 +1,5 @@
-//! The commands in `docs/quickstart.md` work as printed.
+//! Tests that the commands in `docs/quickstart.md` work as printed, for Kafka and for the page's two variants, which use a
+//! webhook and RabbitMQ.
 
 use tempfile::TempDir;
 
@@ -13,7 +14,7 @@ use crate::support::{
 
 const PAGE: &str = "docs/quickstart.md";
 
-/// The positions among the steps of the commands that the other sinks replace.
+// These are the indexes, in the result of `step_commands`, of the two steps that a variant changes.
 const WRITE_CONFIGURATION: usize = 2;
 const READ_EVENT: usize = 6;
 
@@ -22,6 +23,7 @@ async fn the_commands_deliver_an_event() {
     // The names of the page's database, role and slot are fixed, so it needs its own server.
     let server = PrivatePostgres::start(Server::Oldest, &[]).await;
     let topics = Topics::named(&kafka_brokers(), "outbox.event.invoice");
+    // Delete the topic of an earlier run. The empty suffix selects the topic with exactly the name above.
     if topics.exists("") {
         topics.delete("").await;
     }
@@ -36,6 +38,7 @@ async fn the_commands_deliver_an_event() {
     assert_eq!(record.key.as_deref(), Some(&b"inv-17"[..]));
     assert_eq!(record.header("eventType"), Some("InvoicePaid"));
     assert_eq!(record.header("id").unwrap(), sql.value("SELECT id FROM outbox").await.unwrap());
+    // The page's cleanup has dropped the slot.
     assert_eq!(sql.value("SELECT slot_name FROM pg_replication_slots").await, None);
 }
 
@@ -49,7 +52,7 @@ async fn the_webhook_variant_delivers_an_event() {
     let mut steps = steps(&server);
     replace_sinks(&mut steps, &variant);
     steps[WRITE_CONFIGURATION] += start_receiver;
-    // A reader is slower than Python's startup.
+    // Wait until the page's Python receiver listens. A person who types the commands is slow enough not to need this.
     steps[WRITE_CONFIGURATION] +=
         &format!("until (: </dev/tcp/127.0.0.1/{port}); do sleep 0.1; done\n");
     steps[READ_EVENT].clone_from(wait);
@@ -67,6 +70,7 @@ async fn the_rabbitmq_variant_delivers_an_event() {
     let values = [
         ("localhost:5672", broker.as_str()),
         ("http://localhost:15672", management.trim_end_matches('/')),
+        // `%2f` is the default virtual host.
         ("%2f", rabbit.name()),
     ];
     let variant = with_values(&section(&read(PAGE), "With RabbitMQ"), &values);
@@ -80,7 +84,7 @@ async fn the_rabbitmq_variant_delivers_an_event() {
     assert!(output.contains(r#""payload":"{\"cents\": 4200}""#), "{output}");
 }
 
-/// The commands of the numbered steps. The first step is the only one that the reader edits.
+/// Returns the shell blocks of the numbered steps. Only the first has addresses and passwords, which are replaced here.
 fn steps(server: &PrivatePostgres) -> Vec<String> {
     let page = read(PAGE);
     let (numbered_steps, _) = page.split_once("\n## With ").unwrap();
@@ -96,12 +100,15 @@ fn steps(server: &PrivatePostgres) -> Vec<String> {
     steps
 }
 
+/// Replaces the configuration from `sinks:` up to `http:` with the YAML block of `variant`, a section of the page.
 fn replace_sinks(steps: &mut [String], variant: &str) {
     let step = &mut steps[WRITE_CONFIGURATION];
-    let sinks = step.find("sinks:").unwrap()..step.find("http:").unwrap();
-    step.replace_range(sinks, &blocks(variant, "yaml")[0]);
+    let start = step.find("sinks:").unwrap();
+    let end = step.find("http:").unwrap();
+    step.replace_range(start..end, &blocks(variant, "yaml")[0]);
 }
 
+/// Runs the steps as one script in a temporary directory, and returns its output.
 async fn run(steps: &[String]) -> String {
     let directory = TempDir::new().unwrap();
     shell::run(directory.path(), &steps.concat()).await

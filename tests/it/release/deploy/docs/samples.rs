@@ -1,4 +1,5 @@
-//! The sample output in the manual comes from a real relay: `make pictures`.
+//! Records the manual's sample output from a real relay when `make pictures` runs, and tests that the manual and the
+//! recording script have the same set of samples.
 //!
 //! A page marks a code block with the comment `<!-- sample: NAME -->`, and `samples.sh` records the
 //! output of that name. A `console` block gets the commands and their output, and a `text` block
@@ -19,6 +20,7 @@ use crate::support::{KafkaOptions, PrivateKafka, PrivatePostgres, Server};
 
 const SCRIPT: &str = "tests/it/release/deploy/docs/samples.sh";
 
+/// Matches a marked code block, and captures the sample's name, the block's language and its content.
 static SAMPLE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?ms)^<!-- sample: ([\w-]+) -->\n```(console|text)\n(.*?)^```$").unwrap()
 });
@@ -28,10 +30,13 @@ fn the_pages_show_exactly_the_samples_that_the_script_records() {
     let mut shown = BTreeSet::new();
     for (page, text) in pages() {
         for block in SAMPLE.captures_iter(&text) {
-            assert!(!block[3].is_empty(), "{}: `{}` is empty", page.display(), &block[1]);
-            shown.insert(block[1].to_owned());
+            let (_, [name, _language, content]) = block.extract();
+            assert!(!content.is_empty(), "{}: `{}` is empty", page.display(), name);
+            shown.insert(name.to_owned());
         }
     }
+
+    // The script records each sample with a line that starts with `sample NAME` or `failing_sample NAME`.
     let script = read(SCRIPT);
     let call = Regex::new(r"(?m)^(?:failing_)?sample ([\w-]+) ").unwrap();
     let recorded: BTreeSet<_> = call.captures_iter(&script).map(|it| it[1].to_owned()).collect();
@@ -41,7 +46,7 @@ fn the_pages_show_exactly_the_samples_that_the_script_records() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "rewrites the sample output in the manual"]
 async fn samples_are_recorded_again() {
-    // Private servers allow ordinary names, and the script stops the broker.
+    // The servers are not shared with other tests, because the script uses fixed names and stops the broker.
     let kafka = PrivateKafka::start(&KafkaOptions::default()).await;
     let server =
         PrivatePostgres::start(Server::Oldest, &[("max_slot_wal_keep_size", "50GB")]).await;
@@ -57,6 +62,7 @@ async fn samples_are_recorded_again() {
     let output = tokio::task::spawn_blocking(move || script.output()).await.unwrap().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
+    // The script has written each sample to the files `NAME.console` and `NAME.text`.
     for (page, text) in pages() {
         let updated = SAMPLE.replace_all(&text, |block: &Captures<'_>| {
             let name = &block[1];

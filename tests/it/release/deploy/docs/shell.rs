@@ -1,4 +1,4 @@
-//! Runs the commands that a page prints, as a reader would type them.
+//! Runs the shell commands of a documentation page as a user would type them, for the tests of those pages.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,8 +6,8 @@ use std::{env, fs};
 
 use crate::support::{Process, Server};
 
-/// Stops the relay when the script ends, and starts Kafka's console consumer from the jars of the
-/// test installation.
+/// Shell code that precedes every script. It stops background jobs, such as the relay, when the script ends, and defines
+/// `kafka-console-consumer.sh` as a function that uses the jars of the test installation.
 const PRELUDE: &str = r#"
 trap 'jobs -p | xargs -r kill; wait' EXIT
 kafka-console-consumer.sh() {
@@ -15,14 +15,14 @@ kafka-console-consumer.sh() {
 }
 "#;
 
-/// A shell in `directory` that finds pgoutbox and psql, and stops at the first command that fails.
+/// Returns a command that runs `script` in `directory`, with pgoutbox and psql on the `PATH`, and stops at the first failure.
 pub(super) fn command(directory: &Path, script: &str) -> Command {
-    let binaries = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
-    let postgres = Server::Oldest.programs();
-    let inherited = env::var("PATH").unwrap();
+    let pgoutbox_dir = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
+    let postgres_bin_dir = Server::Oldest.programs();
+    let inherited_path = env::var("PATH").unwrap();
     let mut shell = Command::new("bash");
     shell.args(["-exc", &format!("{PRELUDE}{script}")]).current_dir(directory);
-    shell.env("PATH", format!("{binaries}:{}:{inherited}", postgres.display()));
+    shell.env("PATH", format!("{pgoutbox_dir}:{}:{inherited_path}", postgres_bin_dir.display()));
     shell.env_remove("PGOUTBOX_CONFIG");
     shell
 }

@@ -1,4 +1,7 @@
-//! The commands of docs/testing.md work as printed.
+//! Tests that the commands in `docs/testing.md` work as printed.
+//!
+//! The page's first two YAML blocks are a configuration and its test cases. Its first shell blocks need no server, and run
+//! `config validate`, `config test` and `config schema`. The last two deliver an event and reset the database.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -13,13 +16,17 @@ const PAGE: &str = include_str!("../../../../../docs/testing.md");
 quick!(the_commands_of_the_testing_page_work_as_printed);
 on_postgres!(a_database_is_reset_as_printed);
 
+/// Runs `script` in `directory`. Its environment has only `variables`, and a `PATH` that includes pgoutbox and psql.
 fn shell(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output {
     let psql = postgres_client("psql");
-    let programs = [Path::new(env!("CARGO_BIN_EXE_pgoutbox")), Path::new(psql.get_program())];
-    let [own, psql] = programs.map(|it| it.parent().unwrap().display());
+    let pgoutbox_dir = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
+    let psql_dir = Path::new(psql.get_program()).parent().unwrap().display();
     let mut shell = Command::new("bash");
     shell.args(["-ec", script]).current_dir(directory).env_clear().envs(variables.iter().cloned());
-    shell.env("PATH", format!("{own}:{psql}:{}", env::var("PATH").unwrap())).output().unwrap()
+    shell
+        .env("PATH", format!("{pgoutbox_dir}:{psql_dir}:{}", env::var("PATH").unwrap()))
+        .output()
+        .unwrap()
 }
 
 async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
@@ -29,6 +36,7 @@ async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
     let scripts = blocks(PAGE, "sh");
     fs::write(directory.join("orders.yaml"), &files[0]).unwrap();
     fs::write(directory.join("orders.test.yaml"), &files[1]).unwrap();
+
     let [offline @ .., online, _reset] = &*scripts else { panic!("too few commands") };
     let output = shell(directory, &offline.concat(), &[]);
     assert!(output.status.success(), "{output:?}");
@@ -42,9 +50,11 @@ async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
     assert!(output.status.success(), "{output:?}");
     assert_eq!(database.sql().value("SELECT count(*) FROM pgoutbox.receipts").await.unwrap(), "1");
 
+    // If a placeholder is mistyped as literal text, both commands fail, and `config test` prints the page's sample output.
     fs::write(directory.join("orders.yaml"), files[0].replace("${aggregate_id}", "aggregate_id"))
         .unwrap();
-    let [validated, tested] = [0, 1].map(|index| shell(directory, &scripts[index], &[]));
+    let validated = shell(directory, &scripts[0], &[]);
+    let tested = shell(directory, &scripts[1], &[]);
     assert_eq!([validated.status.code(), tested.status.code()], [Some(1); 2]);
     assert_eq!(String::from_utf8_lossy(&tested.stdout), blocks(PAGE, "text")[0]);
 }
@@ -52,13 +62,16 @@ async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
 async fn a_database_is_reset_as_printed(server: Server) {
     let directory = tempfile::tempdir().unwrap();
     let database = Database::create(server, "reset").await;
+    // The page's slot name is replaced, because other tests share the server.
     let config = blocks(PAGE, "yaml")[0].replace("orders_ci", database.name());
     fs::write(directory.path().join("orders.yaml"), config).unwrap();
+
     let [.., deliver, reset] = &*blocks(PAGE, "sh") else { panic!("too few commands") };
+    // An illegal topic name leaves a parked event, so the first script fails. After the reset, a delivery succeeds.
     let park = deliver.replace("'order'", "'no topic'");
-    for (script, code) in [(&park, 1), (reset, 0), (deliver, 0)] {
+    for (script, exit_code) in [(&park, 1), (reset, 0), (deliver, 0)] {
         let output = shell(directory.path(), script, &variables(&database));
-        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
     }
 }
 
