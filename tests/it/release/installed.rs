@@ -1,4 +1,5 @@
-//! What `make dist` has written, where nothing else is installed. `make test-dist` runs these, as root.
+//! Tests the Debian package, the archive and the container image that `make dist` builds, on systems where nothing else
+//! is installed. `make test-dist` runs these tests as root.
 
 mod machine;
 mod image;
@@ -12,19 +13,20 @@ use tempfile::TempDir;
 
 use crate::support::{Database, Process, Server, Settings, run_to_end};
 
-/// Runs `program`, a relay without a broker, until it has printed an event. Its slot begins when it starts, and
-/// knows nothing that was written before.
+/// Runs `program`, a relay that delivers to standard output, until it has printed an event.
+///
+/// The relay creates its slot at startup and misses earlier rows, so this keeps inserting events while it waits.
 async fn prints_an_event(program: Command, database: &Database) {
     let dir = TempDir::new().unwrap();
     let mut process = Process::start(program, &dir.path().join("log"));
-    let is_printed = async |log: &str| {
+    let insert_and_check_log = async |log: &str| {
         database.insert("order", "a", 1).await;
         log.lines().any(|line| line.starts_with("{\"id\":"))
     };
-    process.wait_ready(is_printed).await;
+    process.wait_ready(insert_and_check_log).await;
 }
 
-/// A database with an outbox, and the configuration that prints its events.
+/// Creates a database with an outbox table. Returns it with the settings of a relay that prints its events.
 async fn outbox() -> (Database, Settings) {
     let database = Database::create(Server::Newest, "installed").await;
     database.create_outbox().await;
@@ -48,9 +50,11 @@ fn links_between_installed_documents_lead_somewhere() {
     let unpacked = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
     let documents = unpacked.path().join("share/doc/pgoutbox");
     let pages = fs::read_dir(documents.join("docs")).unwrap().map(|page| page.unwrap().path());
+
     let mut links = 0;
     for page in pages.filter(|it| it.is_file()).chain([documents.join("README.md")]) {
         let Ok(text) = fs::read_to_string(&page) else { continue };
+        // This extracts the path from each Markdown link, which has the form `[text](path#anchor)`.
         for link in text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next()) {
             if !link.is_empty() && !link.contains("://") {
                 let target = page.parent().unwrap().join(link);
@@ -59,6 +63,8 @@ fn links_between_installed_documents_lead_somewhere() {
             }
         }
     }
+
+    // The test must not pass merely because it no longer finds the links.
     assert!(links > 100, "{links}");
 }
 
@@ -70,9 +76,14 @@ async fn a_bare_debian_with_the_package_prints_an_event() {
         let machine = Machine::boot(release).await;
         let version = machine.run("pgoutbox --version");
         assert!(version.stdout.starts_with(b"pgoutbox "), "{version:?}");
+
         let units = "pgoutbox.service pgoutbox.path pgoutbox@orders.service pgoutbox@orders.path";
-        let judgement = machine.run(&format!("systemd-analyze --man=no verify {units}"));
-        assert!(judgement.status.success() && judgement.stderr.is_empty(), "{judgement:?}");
+        let verification = machine.run(&format!("systemd-analyze --man=no verify {units}"));
+        assert!(
+            verification.status.success() && verification.stderr.is_empty(),
+            "{verification:?}"
+        );
+
         machine.configure(&settings);
         let mut program = machine.command("pgoutbox");
         program.args(["run", "-c", "/etc/pgoutbox/pgoutbox.yaml"]);

@@ -1,4 +1,4 @@
-//! The public surface: names that users' scripts, configurations and dashboards depend on.
+//! Tests the public surface, which is the names that users' scripts, configurations and dashboards depend on.
 //!
 //! The lists in `tests/surface` are the union of all releases and only ever grow. Each test compares one list with
 //! what the program does, and fails if an entry has disappeared or a new one is not listed.

@@ -1,13 +1,13 @@
-//! `docs/metrics.md`: the tables of metrics.
+//! Tests that the tables in `docs/metrics.md` list exactly the metrics that the relay registers.
 
 use std::collections::BTreeSet;
 
 use super::{families, read};
 
-/// A row of the table: name, type, labels.
+/// A metric's name, its type and the names of its labels.
 type Row = (String, String, Vec<String>);
 
-/// The words between backticks.
+/// Returns the parts of `text` that are between backticks.
 fn quoted(text: &str) -> Vec<String> {
     text.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
@@ -24,17 +24,17 @@ fn documented() -> Vec<Row> {
 
 #[test]
 fn the_table_of_metrics_has_all_of_them_and_no_others() {
-    let there: Vec<Row> =
+    let registered: Vec<Row> =
         families().into_iter().map(|family| (family.name, family.kind, family.labels)).collect();
     let mut documented = documented();
     documented.sort();
-    let missing: Vec<_> = there.iter().filter(|row| !documented.contains(row)).collect();
-    let wrong: Vec<_> = documented.iter().filter(|row| !there.contains(row)).collect();
+    let missing: Vec<_> = registered.iter().filter(|row| !documented.contains(row)).collect();
+    let wrong: Vec<_> = documented.iter().filter(|row| !registered.contains(row)).collect();
     assert!(missing.is_empty() && wrong.is_empty(), "missing {missing:#?}\nwrong {wrong:#?}");
-    assert_eq!(documented, there, "each metric is listed once");
+    assert_eq!(documented, registered, "each metric is listed once");
 }
 
-/// What has a sample at the start is rendered by the names and with the types of the list.
+/// Each metric in the first scrape must have the name and type that `families` reports, which the test above relies on.
 #[test]
 fn what_is_rendered_is_in_the_list() {
     let text = pgoutbox::internals::metrics::metrics_at_start();

@@ -1,6 +1,7 @@
-//! What a PromQL expression names: metrics, labels, and functions that ask for a counter.
+//! Checks that a PromQL expression refers only to metrics and labels that the relay exports, and that it takes the rate
+//! of counters but not of gauges. The tests of the alert rules and of the dashboard use it.
 //!
-//! promtool says whether it is one; this says whether it can find anything.
+//! promtool checks only the syntax, and so accepts an expression that can never match a series.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -8,9 +9,11 @@ use std::sync::LazyLock;
 use pgoutbox::internals::metrics::Family;
 use regex::Regex;
 
-/// Labels that Prometheus adds at the scrape, and those that all of ours have; `shard` only in a set.
+/// The labels that any series can have. The relay adds `relay`, and `shard` in a set of shards. Prometheus adds the
+/// others when it scrapes.
 const OF_ALL: [&str; 4] = ["relay", "shard", "instance", "job"];
 
+/// Declares a static regular expression that is compiled at its first use.
 macro_rules! pattern {
     ($name:ident, $text:literal) => {
         static $name: LazyLock<Regex> = LazyLock::new(|| Regex::new($text).unwrap());
@@ -18,85 +21,97 @@ macro_rules! pattern {
 }
 
 pattern!(METRIC, r"\bpgoutbox_\w+");
+// This captures a metric's name, and the label matchers between its braces if it has any.
 pattern!(SELECTOR, r"\b(pgoutbox_\w+)(?:\{([^}]*)\})?");
+// This captures the label name of one matcher.
 pattern!(MATCHER, r"(\w+)\s*(?:=~|!~|!=|=)");
-pattern!(VALUE, r#""[^"]*""#);
+pattern!(QUOTED_VALUE, r#""[^"]*""#);
+// This captures the label list of an aggregation or a vector match.
 pattern!(GROUPING, r"\b(?:by|without|on|ignoring|group_left|group_right)\s*\(([^)]*)\)");
-pattern!(COUNTING, r"\b(?:rate|irate|increase)\((pgoutbox_\w+)");
+// This captures the metric that is passed to a function which requires a counter.
+pattern!(RATE_CALL, r"\b(?:rate|irate|increase)\((pgoutbox_\w+)");
 
-/// What in `expression` cannot be found among `families`.
+/// Returns a message for each metric or label in `expression` that `families` lacks, and for each wrong or missing rate.
 pub(super) fn offences(expression: &str, families: &[Family]) -> Vec<String> {
-    let mut found = Vec::new();
-    for selected in SELECTOR.captures_iter(expression) {
-        let Some(family) = family_of(&selected[1], families) else {
-            found.push(format!("there is no metric `{}`", &selected[1]));
+    let mut problems = Vec::new();
+    for selector in SELECTOR.captures_iter(expression) {
+        let Some(family) = family_of(&selector[1], families) else {
+            problems.push(format!("there is no metric `{}`", &selector[1]));
             continue;
         };
-        let matchers = selected.get(2).map_or("", |matchers| matchers.as_str());
-        // A value may hold what looks like a label.
-        let names = VALUE.replace_all(matchers, "");
-        for label in MATCHER.captures_iter(&names).map(|label| label[1].to_owned()) {
+        let matchers = selector.get(2).map_or("", |matchers| matchers.as_str());
+        // Remove the quoted values, because they may contain text that looks like a matcher.
+        let without_values = QUOTED_VALUE.replace_all(matchers, "");
+        for label in MATCHER.captures_iter(&without_values).map(|label| label[1].to_owned()) {
             if !labels_of(family).contains(&label) {
-                found.push(format!("`{}` has no label `{label}`", family.name));
+                problems.push(format!("`{}` has no label `{label}`", family.name));
             }
         }
     }
-    found.extend(grouped_in_vain(expression, families));
-    found.extend(counted_in_vain(expression, families));
-    found
+
+    problems.extend(grouped_in_vain(expression, families));
+    problems.extend(counted_in_vain(expression, families));
+    problems
 }
 
-/// The labels that a result of `expression` can have.
+/// Returns the labels that a result of `expression` can have.
 pub(super) fn labels(expression: &str, families: &[Family]) -> BTreeSet<String> {
-    let named = METRIC.find_iter(expression).filter_map(|it| family_of(it.as_str(), families));
-    named.flat_map(labels_of).collect()
+    let referenced = METRIC.find_iter(expression).filter_map(|it| family_of(it.as_str(), families));
+    referenced.flat_map(labels_of).collect()
 }
 
-/// The families that `expression` names.
+/// Returns the family of each known metric that `expression` refers to.
 pub(super) fn named<'a>(expression: &str, families: &'a [Family]) -> Vec<&'a Family> {
     METRIC.find_iter(expression).filter_map(|it| family_of(it.as_str(), families)).collect()
 }
 
-/// A histogram's samples have names of their own.
+/// Returns the family of the sample name `sample`. The samples of a histogram add a suffix to the family's name.
 fn family_of<'a>(sample: &str, families: &'a [Family]) -> Option<&'a Family> {
-    let of = |name: &str, histogram: bool| {
-        families.iter().find(|it| it.name == name && (it.kind == "histogram") == histogram)
-    };
+    let is_histogram = |family: &Family| family.kind == "histogram";
+    let exact_match = families.iter().find(|family| family.name == sample && !is_histogram(family));
+    if exact_match.is_some() {
+        return exact_match;
+    }
+
     let suffixes = ["_bucket", "_sum", "_count"];
-    let base = suffixes.iter().find_map(|suffix| sample.strip_suffix(suffix));
-    of(sample, false).or_else(|| of(base?, true))
+    let base_name = suffixes.iter().find_map(|suffix| sample.strip_suffix(suffix))?;
+    families.iter().find(|family| family.name == base_name && is_histogram(family))
 }
 
 fn labels_of(family: &Family) -> BTreeSet<String> {
-    let of_histograms = (family.kind == "histogram").then_some("le");
-    let others = OF_ALL.into_iter().chain(of_histograms).map(str::to_owned);
-    family.labels.iter().cloned().chain(others).collect()
+    let bucket_label = (family.kind == "histogram").then_some("le");
+    let implicit_labels = OF_ALL.into_iter().chain(bucket_label).map(str::to_owned);
+    family.labels.iter().cloned().chain(implicit_labels).collect()
 }
 
+/// Returns a message for each label that `expression` groups or joins by, but that none of its metrics has.
 fn grouped_in_vain(expression: &str, families: &[Family]) -> Vec<String> {
     let known = labels(expression, families);
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for group in GROUPING.captures_iter(expression) {
         let names = group[1].split(',').map(str::trim).filter(|name| !name.is_empty());
         let unknown = names.filter(|name| !known.contains(*name));
-        found.extend(unknown.map(|name| format!("groups by `{name}`, which nothing has")));
+        problems.extend(unknown.map(|name| format!("groups by `{name}`, which nothing has")));
     }
-    found
+    problems
 }
 
-/// A gauge that falls looks to these like a counter that was reset, and a counter without them only
-/// says how long a process has run.
+/// Returns a message for each gauge that is passed to `rate`, `irate` or `increase`, and for each counter or histogram
+/// that is not. Those functions mistake a falling gauge for a counter reset, and a raw counter shows little more than
+/// how long the process has run.
 fn counted_in_vain(expression: &str, families: &[Family]) -> Vec<String> {
-    let counted: BTreeSet<String> =
-        COUNTING.captures_iter(expression).map(|it| it[1].to_owned()).collect();
-    let mut found = Vec::new();
+    let rate_arguments: BTreeSet<String> =
+        RATE_CALL.captures_iter(expression).map(|it| it[1].to_owned()).collect();
+    let mut problems = Vec::new();
     for sample in METRIC.find_iter(expression).map(|it| it.as_str()) {
         let is_gauge = family_of(sample, families).is_none_or(|family| family.kind == "gauge");
-        if is_gauge == counted.contains(sample) {
-            found.push(format!("`{sample}` and `rate` do not fit"));
+        let needs_rate = !is_gauge;
+        let has_rate = rate_arguments.contains(sample);
+        if has_rate != needs_rate {
+            problems.push(format!("`{sample}` and `rate` do not fit"));
         }
     }
-    found
+    problems
 }
 
 #[test]
@@ -111,14 +126,16 @@ fn what_cannot_be_found_is_told() {
         family("pgoutbox_sent_total", "counter", &["sink"]),
         family("pgoutbox_seconds", "histogram", &["sink"]),
     ];
-    let offences = |expression| offences(expression, &families);
-    for fine in [
+    let problems_in = |expression| offences(expression, &families);
+
+    for valid in [
         r#"pgoutbox_state{state=~"halted|a=b", relay="orders"} == 1"#,
         "sum by (sink) (rate(pgoutbox_sent_total[5m]))",
         "histogram_quantile(0.9, sum by (le) (rate(pgoutbox_seconds_bucket[5m])))",
     ] {
-        assert_eq!(offences(fine), Vec::<String>::new(), "{fine}");
+        assert_eq!(problems_in(valid), Vec::<String>::new(), "{valid}");
     }
+
     for wrong in [
         "pgoutbox_stat",
         "pgoutbox_state_bucket",
@@ -128,6 +145,6 @@ fn what_cannot_be_found_is_told() {
         "pgoutbox_sent_total > 5",
         "rate(pgoutbox_seconds[5m])",
     ] {
-        assert!(!offences(wrong).is_empty(), "{wrong}");
+        assert!(!problems_in(wrong).is_empty(), "{wrong}");
     }
 }

@@ -1,4 +1,4 @@
-//! Runs Prometheus' own judge of rules.
+//! Runs `promtool`, the Prometheus tool that checks and tests alert rules, for the tests of the files in `deploy`.
 
 use std::env;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::process::Command;
 
 use crate::support::run_to_end;
 
-/// `promtool ARGUMENTS` beside the rules.
+/// Runs `promtool` with `arguments` in `directory`, and returns its standard output.
 ///
 /// # Panics
 ///
-/// Where it has something to say against them, with what that is.
+/// Panics with promtool's output if it exits with a failure.
 pub(super) fn promtool(arguments: &[&str], directory: &Path) -> String {
     let program = env::var_os("PROMTOOL").unwrap_or_else(|| {
         panic!("PROMTOOL is not set: run `make test`, or eval \"$(dev/services env)\"")

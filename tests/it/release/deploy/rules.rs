@@ -1,4 +1,5 @@
-//! `deploy/prometheus`.
+//! Tests the Prometheus alert rules in `deploy/prometheus`. They must pass their promtool tests, refer only to metrics
+//! that exist, and agree with the relay's built-in alert rules.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +19,7 @@ fn yaml(name: &str) -> Value {
     serde_saphyr::from_str(&read(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Prometheus' rules by name.
+/// Returns the Prometheus rules by alert name.
 pub(super) fn rules() -> BTreeMap<String, Value> {
     let file = yaml(RULES);
     let groups = file["groups"].as_array().unwrap().iter();
@@ -31,6 +32,7 @@ pub(super) fn rules() -> BTreeMap<String, Value> {
 fn promtool_takes_the_rules_and_their_tests_pass() {
     let directory = path("deploy/prometheus");
     promtool(&["check", "rules", "pgoutbox.rules.yml"], &directory);
+
     // promtool evaluates every rule at every step, so each case gets only the rules that it asserts on.
     let scratch = TempDir::new().unwrap();
     let all_rules = yaml(RULES);
@@ -42,8 +44,11 @@ fn promtool_takes_the_rules_and_their_tests_pass() {
         let assertions = case["alert_rule_test"].as_array().unwrap();
         for group in rules["groups"].as_array_mut().unwrap() {
             let rules = group["rules"].as_array_mut().unwrap();
-            rules.retain(|rule| assertions.iter().any(|it| it["alertname"] == rule["alert"]));
+            rules.retain(|rule| {
+                assertions.iter().any(|assertion| assertion["alertname"] == rule["alert"])
+            });
         }
+
         let [rule_file, test_file] = ["rules", "test"].map(|it| format!("{index}.{it}.yml"));
         test["rule_files"] = json!([rule_file]);
         test["tests"] = json!([case]);
@@ -56,33 +61,41 @@ fn promtool_takes_the_rules_and_their_tests_pass() {
 
 #[test]
 fn every_rule_has_a_test_in_which_it_fires_and_one_in_which_it_does_not() {
-    let mut fires: BTreeMap<String, [bool; 2]> =
+    // For each alert name, this records whether a test expects it to be silent, and whether one expects it to fire.
+    let mut coverage: BTreeMap<String, [bool; 2]> =
         rules().into_keys().map(|name| (name, [false; 2])).collect();
-    for story in yaml(TESTS)["tests"].as_array().unwrap() {
-        for look in story["alert_rule_test"].as_array().unwrap() {
-            let name = look["alertname"].as_str().unwrap();
-            let alerts = look["exp_alerts"].as_array().unwrap();
-            let seen = fires.get_mut(name).unwrap_or_else(|| panic!("a test of no rule: {name}"));
-            seen[usize::from(!alerts.is_empty())] = true;
+    for case in yaml(TESTS)["tests"].as_array().unwrap() {
+        for assertion in case["alert_rule_test"].as_array().unwrap() {
+            let name = assertion["alertname"].as_str().unwrap();
+            let alerts = assertion["exp_alerts"].as_array().unwrap();
+            let [seen_silent, seen_firing] =
+                coverage.get_mut(name).unwrap_or_else(|| panic!("a test of no rule: {name}"));
+            if alerts.is_empty() {
+                *seen_silent = true;
+            } else {
+                *seen_firing = true;
+            }
         }
     }
-    fires.retain(|_, seen| *seen != [true; 2]);
-    assert!(fires.is_empty(), "seen [silent, firing]: {fires:?}");
+
+    coverage.retain(|_, [seen_silent, seen_firing]| !(*seen_silent && *seen_firing));
+    assert!(coverage.is_empty(), "seen [silent, firing]: {coverage:?}");
 }
 
 #[test]
 fn rules_ask_for_what_there_is() {
     let families = families();
-    let label = Regex::new(r"\$labels\.(\w+)").unwrap();
+    let label_reference = Regex::new(r"\$labels\.(\w+)").unwrap();
     for (name, rule) in rules() {
         let expression = rule["expr"].as_str().unwrap();
-        let offences = promql::offences(expression, &families);
-        assert!(offences.is_empty(), "{name}: {offences:#?}");
+        let problems = promql::offences(expression, &families);
+        assert!(problems.is_empty(), "{name}: {problems:#?}");
+
         let known = promql::labels(expression, &families);
         for part in ["summary", "description"] {
             let text = rule["annotations"][part].as_str().unwrap();
             assert!(!text.is_empty(), "{name} has no {part}");
-            for label in label.captures_iter(text) {
+            for label in label_reference.captures_iter(text) {
                 assert!(known.contains(&label[1]), "{name}: no label `{}`", &label[1]);
             }
         }
@@ -97,6 +110,7 @@ fn prometheus_has_the_relays_own_rules() {
         let is_known = defaults.iter().any(|rule| rule.name == *name);
         assert!(is_known, "`{name}` is no rule of the relay");
     }
+
     for default in &defaults {
         let name = &default.name;
         let rule = rules.get(name).unwrap_or_else(|| panic!("Prometheus has no `{name}`"));
@@ -107,9 +121,10 @@ fn prometheus_has_the_relays_own_rules() {
     }
 }
 
-/// Where Prometheus needs a part of the time to see a rate, it waits for the rest.
+/// Returns the `for` duration that the Prometheus counterpart of the built-in `rule` must have.
 fn wait(rule: &AlertRule) -> String {
     let seconds = match rule.metric {
+        // The expression's `increase(…[2m])` already spans 120 s of the threshold, so `for` covers only the rest.
         AlertMetric::SecondsSinceDelivery => rule.threshold - 120.0,
         _ => rule.wait.as_secs_f64(),
     };
@@ -121,17 +136,21 @@ fn wait(rule: &AlertRule) -> String {
     }
 }
 
-/// What the expression must say.
+/// Returns text that the expression must contain in the Prometheus counterpart of the built-in `rule`.
 fn threshold(rule: &AlertRule) -> String {
     let AlertRule { threshold, .. } = rule;
     let sign = if rule.bound.name() == "above" { '>' } else { '<' };
     match rule.metric {
         AlertMetric::SecondsSinceDelivery => "increase(pgoutbox_events_delivered_total".to_owned(),
         AlertMetric::SlotWalStatus => {
-            let worse =
-                WAL_STATUSES.iter().zip(0_u32..).filter(|(_, at)| f64::from(*at) > *threshold);
-            let words: Vec<&str> = worse.map(|(word, _)| *word).collect();
-            format!(r#"{{status=~"{}"}} == 1"#, words.join("|"))
+            // `WAL_STATUSES` is ordered from best to worst, and the threshold is an index into it.
+            let mut worse_statuses: Vec<&str> = Vec::new();
+            for (index, status) in (0_u32..).zip(WAL_STATUSES.iter()) {
+                if f64::from(index) > *threshold {
+                    worse_statuses.push(status);
+                }
+            }
+            format!(r#"{{status=~"{}"}} == 1"#, worse_statuses.join("|"))
         }
         AlertMetric::SinksDisconnected => "pgoutbox_sink_connected == 0".to_owned(),
         AlertMetric::ParkedEvents => "pgoutbox_parked_events > 0".to_owned(),
@@ -144,7 +163,7 @@ fn threshold(rule: &AlertRule) -> String {
         AlertMetric::IncompleteKeys => "pgoutbox_incomplete_keys > 0".to_owned(),
         AlertMetric::UnreadBuckets => "pgoutbox_unread_buckets > 0".to_owned(),
         AlertMetric::ScheduleErrors => "pgoutbox_schedule_errors > 0".to_owned(),
-        // Yes or no.
+        // The remaining rules with these bounds are on Boolean gauges, which the expression tests for equality.
         _ if sign == '>' && *threshold == 0.0 => "== 1".to_owned(),
         _ if sign == '<' && *threshold == 1.0 => "== 0".to_owned(),
         _ => format!("{sign} {threshold}"),

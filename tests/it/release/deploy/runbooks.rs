@@ -1,4 +1,5 @@
-//! `docs/runbooks`: a page for each alert.
+//! Tests the runbooks in `docs/runbooks`. Every alert must link to a page that has the standard sections, and whose
+//! commands and SQL queries are valid.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,22 +15,23 @@ on_postgres!(what_a_page_asks_postgresql_has_an_answer);
 
 const FOLDER: &str = "docs/runbooks";
 
-/// What an operator under pressure looks for, in this order.
+/// The headings that every runbook must have, in this order.
 const SECTIONS: [&str; 4] = ["## Meaning", "## Diagnosis", "## Remediation", "## Resolution"];
 
-/// Commands of this release.
+/// The `pgoutbox` subcommands that a runbook may mention.
 const COMMANDS: [&str; 13] = [
     "run", "check", "init", "recover", "drop", "status", "alerts", "parked", "reshard", "audit",
     "tail", "resend", "verify",
 ];
 
+/// Returns the names of the files in [`FOLDER`], without the `.md` extension.
 fn pages() -> BTreeSet<String> {
     let entries = fs::read_dir(path(FOLDER)).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.map(|name| name.strip_suffix(".md").expect("a page").to_owned()).collect()
 }
 
-/// The name of the page that an alert of `rule` points to.
+/// Returns the name of the page that the runbook URL of `rule` links to.
 fn page_of(rule: &AlertRule) -> String {
     let page = rule.runbook_url.as_ref().unwrap().strip_prefix(FOLDER);
     let page = page.and_then(|page| page.strip_prefix('/')?.strip_suffix(".md"));
@@ -39,10 +41,12 @@ fn page_of(rule: &AlertRule) -> String {
 #[test]
 fn each_alert_has_a_page_and_each_page_an_alert() {
     let mut pages = pages();
+    // The README is the index, and belongs to no alert.
     assert!(pages.remove("README"), "the page about them");
     let rules = AlertRule::defaults("docs/runbooks");
     let needed: BTreeSet<String> = rules.iter().map(page_of).collect();
     assert_eq!(pages, needed);
+
     for rule in &rules {
         let name = &rule.name;
         let page = page_of(rule);
@@ -66,34 +70,38 @@ fn pages_have_their_parts_and_name_commands_that_there_are() {
     let command = Regex::new(r"pgoutbox ([a-z]+)").unwrap();
     for page in pages().into_iter().filter(|page| page != "README") {
         let text = read(&format!("{FOLDER}/{page}.md"));
-        let parts: Vec<&str> = text.lines().filter(|line| line.starts_with("## ")).collect();
-        assert_eq!(parts, SECTIONS, "{page}");
-        // In code, that is: in prose these are two words.
+        let headings: Vec<&str> = text.lines().filter(|line| line.starts_with("## ")).collect();
+        assert_eq!(headings, SECTIONS, "{page}");
+        // Check only the text between backticks, because in prose any word can follow "pgoutbox".
         for code in text.split('`').skip(1).step_by(2) {
-            for named in command.captures_iter(code) {
-                assert!(COMMANDS.contains(&&named[1]), "{page}: `{code}`");
+            for mention in command.captures_iter(code) {
+                assert!(COMMANDS.contains(&&mention[1]), "{page}: `{code}`");
             }
         }
     }
 }
 
-/// Only questions are asked here: what changes something is for an operator who means it.
+/// Runs the queries in the runbooks' SQL blocks. Statements with side effects are skipped.
 async fn what_a_page_asks_postgresql_has_an_answer(server: Server) {
     let database = Database::create(server, "runbooks").await;
     database.create_outbox().await;
-    let mut asked = 0;
+
+    let mut queries_run = 0;
     for page in pages() {
         let text = read(&format!("{FOLDER}/{page}.md"));
         let blocks = text.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next());
         for statement in blocks.flat_map(|block| block.split_inclusive(";\n")) {
-            let is_question = ["SELECT", "SHOW"].iter().any(|word| statement.starts_with(word));
-            if is_question && !["pg_terminate", "pg_reload"].iter().any(|it| statement.contains(it))
-            {
-                let answer = database.sql().try_run(statement).await;
-                assert!(answer.is_ok(), "{page}: {statement}: {answer:?}");
-                asked += 1;
+            let is_query = ["SELECT", "SHOW"].iter().any(|word| statement.starts_with(word));
+            let has_side_effects =
+                ["pg_terminate", "pg_reload"].iter().any(|it| statement.contains(it));
+            if is_query && !has_side_effects {
+                let result = database.sql().try_run(statement).await;
+                assert!(result.is_ok(), "{page}: {statement}: {result:?}");
+                queries_run += 1;
             }
         }
     }
-    assert!(asked > 15, "{asked}");
+
+    // The test must not pass merely because it no longer finds the SQL blocks.
+    assert!(queries_run > 15, "{queries_run}");
 }

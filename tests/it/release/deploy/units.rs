@@ -1,4 +1,5 @@
-//! The service's rules fit the relay's exit codes, and what it is installed with is a configuration.
+//! Tests that the restart policy of the systemd unit matches the relay's exit codes, and that the configuration file in
+//! the package is valid.
 
 use std::fs;
 use std::process::Command;
@@ -8,11 +9,11 @@ use tempfile::TempDir;
 use super::read;
 use crate::support::{Database, Relay, Server, Settings};
 
-/// Whether the service is started again after this exit code, and how often it may be.
+/// Returns whether systemd restarts the service after exit code `code`. It also asserts that restarts are unlimited.
 fn is_started_again(code: i32) -> bool {
     let unit = read("deploy/systemd/pgoutbox.service");
-    let values = |name: &str| -> Vec<String> {
-        let lines = unit.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    let values = |directive: &str| -> Vec<String> {
+        let lines = unit.lines().filter_map(|line| line.strip_prefix(directive)?.strip_prefix('='));
         lines.flat_map(|values| values.split(' ')).map(str::to_owned).collect()
     };
     assert_eq!(values("Restart"), ["always"]);
@@ -20,12 +21,12 @@ fn is_started_again(code: i32) -> bool {
     !values("RestartPreventExitStatus").contains(&code.to_string())
 }
 
-/// The exit code of `run`, and its last words.
+/// Runs `pgoutbox run` until it fails, and returns its exit code and its last error message.
 fn end(settings: &Settings) -> (i32, String) {
     let output = Relay::command(settings, "run", &[]);
     let log = String::from_utf8(output.stderr).unwrap();
-    let (_, last) = log.rsplit_once("error: ").expect(&log);
-    (output.status.code().unwrap(), last.to_owned())
+    let (_, last_error) = log.rsplit_once("error: ").expect(&log);
+    (output.status.code().unwrap(), last_error.to_owned())
 }
 
 #[tokio::test]
@@ -33,13 +34,30 @@ async fn a_wrong_configuration_stops_the_service_and_a_wrong_password_does_not()
     let database = Database::create(Server::Newest, "units").await;
     database.create_outbox().await;
     let settings = Settings::bare(&database);
-    let (code, last) = end(&settings.clone().with("sorce", "x"));
+
+    // `sorce` is a deliberately misspelled key.
+    let (code, last_error) = end(&settings.clone().with("sorce", "x"));
     assert!(!is_started_again(code), "{code}");
-    assert!(last.contains("`sorce`"), "{last}");
+    assert!(last_error.contains("`sorce`"), "{last_error}");
+
     let url = database.relay_url().replace(":relay@", ":wrong@");
-    let (code, last) = end(&settings.with("source.postgres.url", url));
+    let (code, last_error) = end(&settings.with("source.postgres.url", url));
     assert!(is_started_again(code), "{code}");
-    assert!(last.contains("password"), "{last}");
+    assert!(last_error.contains("password"), "{last_error}");
+}
+
+/// Returns `line` with a newline, and without its `#` if it is a commented-out setting.
+///
+/// A prose comment has exactly one space after its `#`. A commented-out setting has none, or its YAML indentation.
+fn uncomment_setting(line: &str) -> String {
+    if let Some((before, after)) = line.split_once('#') {
+        let is_comment_line = before.trim().is_empty();
+        let spaces_after_hash = after.len() - after.trim_start().len();
+        if is_comment_line && spaces_after_hash != 1 {
+            return format!("{before}{after}\n");
+        }
+    }
+    format!("{line}\n")
 }
 
 #[test]
@@ -49,19 +67,12 @@ fn the_packages_configuration_is_right_with_and_without_its_suggestions() {
     for name in ["postgres", "kafka", "rabbitmq"] {
         fs::write(dir.path().join("secrets").join(name), "x").unwrap();
     }
+
     let text = read("deploy/pgoutbox.yaml");
-    // A comment has one blank after its `#`, a suggestion none, or as many as it is indented by.
-    let suggested = |line: &str| match line.split_once('#') {
-        Some((before, after))
-            if before.trim().is_empty() && after.trim_start().len() + 1 != after.len() =>
-        {
-            format!("{before}{after}\n")
-        }
-        _ => format!("{line}\n"),
-    };
-    let with_all = text.lines().map(suggested).collect::<String>();
-    assert!(with_all.lines().any(|line| line == "routes:"), "{with_all}");
-    for text in [text, with_all] {
+    let uncommented = text.lines().map(uncomment_setting).collect::<String>();
+    assert!(uncommented.lines().any(|line| line == "routes:"), "{uncommented}");
+
+    for text in [text, uncommented] {
         let file = dir.path().join("pgoutbox.yaml");
         fs::write(&file, &text).unwrap();
         let mut show = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));

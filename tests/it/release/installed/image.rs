@@ -1,4 +1,5 @@
-//! The image: its files alone, as its user, with a root that cannot be written to.
+//! Tests the container image without a container engine. The relay runs in a chroot that has only the image's files,
+//! as the image's user and with a read-only root file system.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,61 +15,67 @@ use crate::support::{
     Topics, run_to_end,
 };
 
-/// What a container engine does with it, in short.
+/// A shell script that imitates a container engine. It mounts the directory `$0` read-only, checks that writing there
+/// fails, and runs the `pgoutbox` subcommand `$2` inside it as the user and group `$1`.
 const RUN: &str = r#"
     mount --make-rprivate / && mount --bind "$0" "$0" && mount -o remount,bind,ro "$0" && ! touch "$0/x" 2>/dev/null &&
     exec chroot --userspec="$1" "$0" /usr/bin/pgoutbox "$2" -c /etc/pgoutbox/pgoutbox.yaml"#;
 
-/// Where Debian, Red Hat and Alpine have the root certificates that they trust.
+/// The paths of the CA certificate bundle on Debian, Red Hat and Alpine.
 const BUNDLES: [&str; 3] =
     ["etc/ssl/certs/ca-certificates.crt", "etc/pki/tls/certs/ca-bundle.crt", "etc/ssl/cert.pem"];
 
-/// The image's files, unpacked.
+/// The image's file system, extracted into a temporary directory.
 struct Unpacked {
     dir: TempDir,
+    /// The numeric ID of the user that the image runs as.
     user: String,
 }
 
 impl Unpacked {
-    /// As `docker load` reads it.
+    /// Extracts the image. It reads the file as a Docker archive, as `docker load` would.
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let image = made("-image.tar");
         let copy = dir.path().join("copy");
         let archive = format!("docker-archive:{}", image.display());
         run_to_end(Command::new("skopeo").args(["copy", &archive]).arg(as_directory(&copy)));
-        let json = |path: PathBuf| -> Value {
+
+        let read_json = |path: PathBuf| -> Value {
             serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap()
         };
-        let blob =
+        let blob_path =
             |digest: &Value| copy.join(digest.as_str().unwrap().trim_start_matches("sha256:"));
-        let manifest = json(copy.join("manifest.json"));
-        let config = json(blob(&manifest["config"]["digest"]));
+        let manifest = read_json(copy.join("manifest.json"));
+        let config = read_json(blob_path(&manifest["config"]["digest"]));
         let user = config["config"]["User"].as_str().unwrap().to_owned();
-        let this = Self { dir, user };
-        fs::create_dir(this.root()).unwrap();
-        let layer = blob(&manifest["layers"][0]["digest"]);
-        run_to_end(Command::new("tar").arg("-xf").arg(layer).arg("-C").arg(this.root()));
-        this
+
+        let unpacked = Self { dir, user };
+        fs::create_dir(unpacked.root()).unwrap();
+        let layer = blob_path(&manifest["layers"][0]["digest"]);
+        run_to_end(Command::new("tar").arg("-xf").arg(layer).arg("-C").arg(unpacked.root()));
+        unpacked
     }
 
     fn root(&self) -> PathBuf {
         self.dir.path().join("root")
     }
 
+    /// Writes a file at `path` within the image's file system.
     fn write(&self, path: &str, text: &str) {
         let path = self.root().join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
-    fn command(&self, settings: &Settings, command: &str) -> Command {
+    /// Writes `settings` into the image, and returns a command that runs a `pgoutbox` subcommand there.
+    fn command(&self, settings: &Settings, subcommand: &str) -> Command {
         self.write("etc/pgoutbox/pgoutbox.yaml", &settings.text());
         let mut program = Command::new("unshare");
-        // This machine's own may say which certificates to trust.
+        // The host's environment variables could change which certificates are trusted.
         program.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         program.args(["--mount", "sh", "-c", RUN]).arg(self.root());
-        program.arg(format!("{0}:{0}", self.user)).arg(command).stdin(Stdio::null());
+        program.arg(format!("{0}:{0}", self.user)).arg(subcommand).stdin(Stdio::null());
         program
     }
 }
@@ -83,12 +90,15 @@ async fn the_image_is_one_for_podman_and_docker_and_prints_an_event() {
     let oci = format!("oci-archive:{}", made("-image.tar").display());
     let copy = TempDir::new().unwrap();
     run_to_end(Command::new("skopeo").args(["copy", &oci]).arg(as_directory(copy.path())));
+
     let image = Unpacked::new();
+    // The image must not run as root.
     assert_ne!(image.user.parse::<u32>().unwrap(), 0);
     for name in ["LICENSE-APACHE", "LICENSE-MIT", "LICENSES-THIRD-PARTY"] {
         let text = fs::read(image.root().join("usr/share/doc/pgoutbox").join(name)).unwrap();
         assert!(!text.is_empty(), "{name}");
     }
+
     let (database, settings) = outbox().await;
     prints_an_event(image.command(&settings, "run"), &database).await;
 }
@@ -114,7 +124,10 @@ async fn kafka_is_trusted_by_the_root_certificates_of_every_distribution() {
         let output = image.command(&settings, "check").output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };
-    assert_eq!(check().0, Some(1), "a stranger is trusted");
+    // The broker's certificate is from a private CA, so `check` fails until a bundle contains that CA.
+    let (code_without_ca, _) = check();
+    assert_eq!(code_without_ca, Some(1), "a stranger is trusted");
+
     for bundle in BUNDLES {
         fs::remove_dir_all(image.root().join("etc")).unwrap();
         image.write(bundle, &fs::read_to_string(certificates.authority()).unwrap());

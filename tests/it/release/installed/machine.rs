@@ -1,4 +1,5 @@
-//! A Debian that has the package and nothing else.
+//! Boots a minimal Debian system with systemd and the pgoutbox package in Linux namespaces, for the tests of the
+//! installed package.
 
 use std::env;
 use std::fs;
@@ -9,17 +10,19 @@ use tempfile::TempDir;
 
 use crate::support::{Process, Settings, children_of, wait_until};
 
-/// What the package is tested on.
+/// The Debian releases that the package is tested on.
 pub(super) const RELEASES: [&str; 2] = ["bookworm", "trixie"];
 
-/// A systemd as the first process of namespaces of its own; dropping it ends all that runs there.
+/// A Debian system whose systemd runs as PID 1 in its own namespaces. Dropping it kills all of its processes.
 pub(super) struct Machine {
     _processes: Process,
+    /// The process ID of the machine's systemd, as the host sees it.
     init: u32,
     _dir: TempDir,
 }
 
 impl Machine {
+    /// Boots a Debian `release` with the package installed, and waits until systemd has finished starting.
     pub(super) async fn boot(release: &str) -> Self {
         let dir = TempDir::new().unwrap();
         let mut command = Command::new("unshare");
@@ -27,35 +30,36 @@ impl Machine {
         command.arg("tests/it/release/installed/boot.sh");
         command.arg(Path::new(&env::var("DEBIAN_MACHINES").expect("make test-dist")).join(release));
         command.arg(made(".deb"));
-        let mut processes = Process::start(command, &dir.path().join("log"));
-        let mut init = None;
-        let pid = processes.pid();
-        processes
+        let mut unshare = Process::start(command, &dir.path().join("log"));
+
+        let mut systemd_pid = None;
+        let unshare_pid = unshare.pid();
+        unshare
             .wait_ready(async |_| {
-                init = children_of(pid).first().copied();
-                init.is_some_and(|init| {
-                    let state = enter(init, "systemctl").arg("is-system-running").output().unwrap();
-                    [&b"running\n"[..], b"degraded\n"].contains(&&*state.stdout)
-                })
+                systemd_pid = children_of(unshare_pid).first().copied();
+                let Some(pid) = systemd_pid else { return false };
+                let state = enter(pid, "systemctl").arg("is-system-running").output().unwrap();
+                state.stdout == b"running\n" || state.stdout == b"degraded\n"
             })
             .await;
-        Self { _processes: processes, init: init.unwrap(), _dir: dir }
+        Self { _processes: unshare, init: systemd_pid.unwrap(), _dir: dir }
     }
 
-    /// A command of its own.
+    /// Returns a command that runs `program` inside the machine.
     pub(super) fn command(&self, program: &str) -> Command {
         enter(self.init, program)
     }
 
+    /// Runs a command line inside the machine. The line is split at spaces, without a shell.
     pub(super) fn run(&self, line: &str) -> Output {
         let mut words = line.split(' ');
         let mut command = self.command(words.next().unwrap());
         command.args(words).stdin(Stdio::null()).output().unwrap()
     }
 
-    /// A command that has to succeed.
-    pub(super) fn systemctl(&self, words: &str) {
-        let output = self.run(&format!("systemctl {words}"));
+    /// Runs `systemctl` with space-separated `arguments`, and asserts that it succeeds.
+    pub(super) fn systemctl(&self, arguments: &str) {
+        let output = self.run(&format!("systemctl {arguments}"));
         assert!(output.status.success(), "{output:?}");
     }
 
@@ -69,36 +73,36 @@ impl Machine {
         self.write("pgoutbox.yaml", &settings.text());
     }
 
-    /// What the relay has said.
+    /// Returns the relay's output from the systemd journal.
     pub(super) fn log(&self) -> String {
         let output = self.run("journalctl --quiet --output=cat _COMM=pgoutbox");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Waits until the relay's log has this.
-    pub(super) async fn wait_for_log(&self, words: &str) {
-        let what = format!("`{words}` in the journal");
-        wait_until(&what, async || self.log().contains(words).then_some(())).await;
+    /// Waits until the relay's log contains `text`.
+    pub(super) async fn wait_for_log(&self, text: &str) {
+        let what = format!("`{text}` in the journal");
+        wait_until(&what, async || self.log().contains(text).then_some(())).await;
     }
 
-    /// The last words of each relay that has ended with a failure.
+    /// Returns the final error line of each relay process that has exited with a failure.
     pub(super) fn ends(&self) -> Vec<String> {
         let log = self.log();
         let errors = log.lines().filter(|line| line.starts_with("error: "));
         errors.map(str::to_owned).collect()
     }
 
-    /// Waits until there are more than `count` such ends, the last one for this reason.
-    pub(super) async fn wait_for_end(&self, count: usize, reason: &str) {
+    /// Waits until the relay has failed more than `previous_count` times, and its latest error contains `reason`.
+    pub(super) async fn wait_for_end(&self, previous_count: usize, reason: &str) {
         wait_until(&format!("an end by `{reason}`"), async || {
-            let ends = self.ends();
-            let last = ends.last()?;
-            (ends.len() > count && last.contains(reason)).then_some(())
+            let errors = self.ends();
+            let last = errors.last()?;
+            (errors.len() > previous_count && last.contains(reason)).then_some(())
         })
         .await;
     }
 
-    /// Waits until a unit is `inactive`, `failed`, ….
+    /// Waits until a systemd unit is in `state`, such as `inactive` or `failed`.
     pub(super) async fn wait_state(&self, unit: &str, state: &str) {
         wait_until(&format!("{unit} to be {state}"), async || {
             let output = self.run(&format!("systemctl is-active {unit}"));
@@ -108,7 +112,7 @@ impl Machine {
     }
 }
 
-/// A command in the namespaces of a process.
+/// Returns a command that runs `program` in the namespaces of the process `pid`.
 fn enter(pid: u32, program: &str) -> Command {
     let mut command = Command::new("nsenter");
     command.args(["--target", &pid.to_string(), "--mount", "--pid", "--cgroup", "--uts"]);
@@ -116,10 +120,10 @@ fn enter(pid: u32, program: &str) -> Command {
     command
 }
 
-/// The file of `make dist` with this ending.
-pub(super) fn made(ending: &str) -> PathBuf {
+/// Returns the path of the file built by `make dist` whose name ends with `suffix`.
+pub(super) fn made(suffix: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/dist");
     let files = fs::read_dir(folder).expect("make dist").map(|entry| entry.unwrap().path());
-    let mut made = files.filter(|path| path.to_str().unwrap().ends_with(ending));
-    made.next().expect("make dist")
+    let mut matching = files.filter(|path| path.to_str().unwrap().ends_with(suffix));
+    matching.next().expect("make dist")
 }

@@ -1,5 +1,5 @@
-//! The service, under a real systemd: it waits for what is missing, goes on once an operator has brought it, without a
-//! command, and stops where only its configuration is wrong.
+//! Tests the installed service under a real systemd. The service waits for an unavailable database or a missing topic,
+//! resumes without a command once an operator has fixed the cause, and stays stopped only while its configuration is invalid.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::support::{
     wait_while_moving,
 };
 
-/// A machine with the package, and what its relay needs.
+/// A Debian machine with the package installed and configured, and the PostgreSQL and Kafka servers for its relay.
 struct Scene {
     machine: Machine,
     server: PrivatePostgres,
@@ -23,6 +23,7 @@ struct Scene {
 }
 
 impl Scene {
+    /// Boots the Debian `release`. It neither starts the service nor creates the topic.
     async fn new(release: &str) -> Self {
         let kafka = PrivateKafka::lent().await;
         let topics = Topics::new(&kafka.brokers(), "installed");
@@ -37,7 +38,7 @@ impl Scene {
         Self { machine, server, database, settings, topics, reader, _kafka: kafka }
     }
 
-    /// Commits an event, and waits until it and those before are in the topic.
+    /// Commits event number `n`, and waits until it is the last record in the topic.
     async fn flows(&mut self, n: u32) {
         self.database.insert("order", "a", n).await;
         self.reader.read_until(&format!("event {n}"), |records| {
@@ -50,26 +51,29 @@ impl Scene {
 #[ignore = "make test-dist"]
 async fn a_server_that_is_down_at_boot_and_a_topic_that_comes_late_are_waited_for() {
     for release in RELEASES {
-        let mut scene = Scene::new(release).await;
-        scene.database.insert("order", "a", 1).await;
-        scene.database.disconnect().await;
-        assert!(scene.server.stop("fast").done);
-        let begin = Instant::now();
-        scene.machine.systemctl("start pgoutbox");
-        scene.machine.wait_for_log("cannot stream; retrying").await;
+        let mut fixture = Scene::new(release).await;
+        fixture.database.insert("order", "a", 1).await;
+        fixture.database.disconnect().await;
+        assert!(fixture.server.stop("fast").done);
+
+        // Start the service while PostgreSQL is down, and let it retry for the length of the outage.
+        let outage_start = Instant::now();
+        fixture.machine.systemctl("start pgoutbox");
+        fixture.machine.wait_for_log("cannot stream; retrying").await;
         let outage = sized(Duration::from_secs(3), Duration::from_secs(300));
         wait_while_moving("the end of the outage", async || {
-            let passed = begin.elapsed();
-            if passed > outage { Ok(()) } else { Err(passed) }
+            let elapsed = outage_start.elapsed();
+            // `Err` reports progress, which keeps the wait from timing out.
+            if elapsed > outage { Ok(()) } else { Err(elapsed) }
         })
         .await;
-        scene.server.start_again().await;
-        scene.database.reconnect().await;
+        fixture.server.start_again().await;
+        fixture.database.reconnect().await;
 
-        scene.machine.wait_for_log("UNKNOWN_TOPIC_OR_PART").await;
-        scene.topics.create("order", 1, 1, &[]).await;
-        scene.flows(2).await;
-        assert!(scene.machine.ends().is_empty(), "{}", scene.machine.log());
+        fixture.machine.wait_for_log("UNKNOWN_TOPIC_OR_PART").await;
+        fixture.topics.create("order", 1, 1, &[]).await;
+        fixture.flows(2).await;
+        assert!(fixture.machine.ends().is_empty(), "{}", fixture.machine.log());
     }
 }
 
@@ -77,27 +81,30 @@ async fn a_server_that_is_down_at_boot_and_a_topic_that_comes_late_are_waited_fo
 #[ignore = "make test-dist"]
 async fn a_password_that_is_put_right_is_taken_up_at_the_start_and_later() {
     for release in RELEASES {
-        let mut scene = Scene::new(release).await;
-        scene.topics.create("order", 1, 1, &[]).await;
-        let url = scene.database.relay_url().replace(":relay@", "@");
-        let settings = scene.settings.clone().with("on_halt", "exit");
+        let mut fixture = Scene::new(release).await;
+        fixture.topics.create("order", 1, 1, &[]).await;
+        let url = fixture.database.relay_url().replace(":relay@", "@");
+        let settings = fixture.settings.clone().with("on_halt", "exit");
         let settings = settings.with("source.postgres.url", url);
         let settings = settings.with("source.postgres.password", "${file:secrets/postgres}");
-        scene.machine.configure(&settings);
-        scene.machine.write("secrets/postgres", "wrong\n");
-        scene.machine.systemctl("start pgoutbox");
-        scene.machine.wait_for_end(0, "password authentication failed").await;
-        scene.machine.write("secrets/postgres", "relay\n");
-        scene.flows(1).await;
+        fixture.machine.configure(&settings);
 
-        let role = scene.database.name();
-        let ends = scene.machine.ends().len();
-        let sql = scene.database.sql();
+        // The relay exits while the password is wrong, and systemd restarts it.
+        fixture.machine.write("secrets/postgres", "wrong\n");
+        fixture.machine.systemctl("start pgoutbox");
+        fixture.machine.wait_for_end(0, "password authentication failed").await;
+        fixture.machine.write("secrets/postgres", "relay\n");
+        fixture.flows(1).await;
+
+        // Rotate the password, and make the running relay reconnect.
+        let role = fixture.database.name();
+        let previous_failures = fixture.machine.ends().len();
+        let sql = fixture.database.sql();
         sql.run(&format!("ALTER ROLE {role} PASSWORD 'new'")).await;
         sql.run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication").await;
-        scene.machine.wait_for_end(ends, "password authentication failed").await;
-        scene.machine.write("secrets/postgres", "new\n");
-        scene.flows(2).await;
+        fixture.machine.wait_for_end(previous_failures, "password authentication failed").await;
+        fixture.machine.write("secrets/postgres", "new\n");
+        fixture.flows(2).await;
     }
 }
 
@@ -105,22 +112,23 @@ async fn a_password_that_is_put_right_is_taken_up_at_the_start_and_later() {
 #[ignore = "make test-dist"]
 async fn a_wrong_configuration_stops_the_service_until_it_is_saved_without_the_mistake() {
     for release in RELEASES {
-        let mut scene = Scene::new(release).await;
-        scene.topics.create("order", 1, 1, &[]).await;
-        scene.machine.configure(&scene.settings.clone().with("sorce", "x"));
-        scene.machine.systemctl("start pgoutbox");
-        scene.machine.wait_state("pgoutbox", "failed").await;
-        let log = scene.machine.log();
+        let mut fixture = Scene::new(release).await;
+        fixture.topics.create("order", 1, 1, &[]).await;
+        // `sorce` is a deliberately misspelled key.
+        fixture.machine.configure(&fixture.settings.clone().with("sorce", "x"));
+        fixture.machine.systemctl("start pgoutbox");
+        fixture.machine.wait_state("pgoutbox", "failed").await;
+        let log = fixture.machine.log();
         let last = log.lines().last().unwrap();
         assert!(last.starts_with("error: /etc/pgoutbox/pgoutbox.yaml:"), "{log}");
         assert!(last.contains("`sorce`"), "{log}");
-        assert_eq!(scene.machine.ends().len(), 1, "{log}");
+        assert_eq!(fixture.machine.ends().len(), 1, "{log}");
 
-        scene.machine.configure(&scene.settings);
-        scene.flows(1).await;
+        fixture.machine.configure(&fixture.settings);
+        fixture.flows(1).await;
 
-        // Who stops it may edit in peace.
-        scene.machine.systemctl("stop pgoutbox");
-        scene.machine.wait_state("pgoutbox.path", "inactive").await;
+        // A manual stop also stops the unit that watches the configuration, so that an edit does not start the relay.
+        fixture.machine.systemctl("stop pgoutbox");
+        fixture.machine.wait_state("pgoutbox.path", "inactive").await;
     }
 }

@@ -1,4 +1,5 @@
-//! Commands, flags and their environment variables.
+//! Tests that the commands, flags and environment variables match `tests/surface/cli.txt`, so that none disappears
+//! after a release. An entry is a command, optionally followed by a flag or by `$VARIABLE`.
 
 use std::process::{Command, Output};
 
@@ -8,24 +9,27 @@ use super::list::{Entries, assert_listed, captured, listed};
 fn commands_and_flags_match_the_list() {
     let mut observed = documented("pgoutbox");
     // A deprecated alias may be hidden from the help, but the parser must accept it, with or without a value.
-    for entry in &listed("cli.txt") - &observed {
-        let is_accepted = |value| help(&format!("{entry} {value}")).status.success();
-        if !entry.contains('$') && ["", "1"].into_iter().any(is_accepted) {
+    let missing_from_help = &listed("cli.txt") - &observed;
+    for entry in missing_from_help {
+        let is_variable = entry.contains('$');
+        let is_accepted_with = |value| help(&format!("{entry} {value}")).status.success();
+        if !is_variable && (is_accepted_with("") || is_accepted_with("1")) {
             observed.insert(entry);
         }
     }
     assert_listed("cli.txt", &observed);
 }
 
-/// What `--help` shows for a command and its subcommands.
+/// Returns the entries that `--help` shows for `command` and, recursively, for its subcommands.
 fn documented(command: &str) -> Entries {
     let text = String::from_utf8(help(command).stdout).unwrap();
-    let long = captured(r"(?m)^  (?:-\w, |    )(--[\w-]+)", &text);
-    let short = captured(r"(?m)^  (-\w)\b", &text);
+    let long_flags = captured(r"(?m)^  (?:-\w, |    )(--[\w-]+)", &text);
+    let short_flags = captured(r"(?m)^  (-\w)\b", &text);
     let variables = captured(r"\[env:\s+(\w+)", &text).into_iter().map(|name| format!("${name}"));
-    let options = long.into_iter().chain(short).chain(variables);
+    let options = long_flags.into_iter().chain(short_flags).chain(variables);
     let mut entries: Entries = options.map(|option| format!("{command} {option}")).collect();
     entries.insert(command.to_owned());
+
     for section in captured(r"(?s)\nCommands:\n(.*?)\n\n", &text) {
         for name in captured(r"(?m)^  ([\w-]+)", &section).iter().filter(|name| *name != "help") {
             entries.extend(documented(&format!("{command} {name}")));
@@ -34,6 +38,7 @@ fn documented(command: &str) -> Entries {
     entries
 }
 
+/// Runs a command line with `--help` appended. Its first word, `pgoutbox`, is replaced by the built binary.
 fn help(line: &str) -> Output {
     let words = line.split_whitespace().skip(1);
     Command::new(env!("CARGO_BIN_EXE_pgoutbox")).args(words).arg("--help").output().unwrap()

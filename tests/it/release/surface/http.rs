@@ -1,4 +1,5 @@
-//! HTTP routes.
+//! Tests that the routes of the HTTP endpoint match `tests/surface/http.txt`, so that none disappears after a release.
+//! A route is a method and a path, such as `GET /status`.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -15,11 +16,17 @@ async fn routes_match_the_list(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
 
+    // The server cannot list its routes, so try every path that its source code or the list contains.
     let mut paths =
         captured(r#""(/[\w./-]*)""#, &source(&["src/service/http.rs", "src/service/http"]));
-    paths.extend(listed("http.txt").iter().map(|it| it.split_once(' ').unwrap().1.to_owned()));
+    for route in listed("http.txt") {
+        let (_method, path) = route.split_once(' ').unwrap();
+        paths.insert(path.to_owned());
+    }
+
     let mut observed = Entries::new();
     for path in paths {
+        // `"refresh"` is a valid and harmless body for the POST routes.
         for (method, body) in [("GET", ""), ("HEAD", ""), ("POST", "\"refresh\"")] {
             let route = format!("{method} {path}");
             if succeeds(settings.http_port(), &route, body).await {

@@ -1,4 +1,5 @@
-//! JSON fields of HTTP responses, webhook requests, `--json` output and records on standard output.
+//! Tests that no JSON field disappears after a release. It collects the fields of HTTP responses, webhook requests,
+//! `--json` output and records on standard output, and compares them with `tests/surface/json.txt`.
 
 use serde_json::{Deserializer, Value, json};
 use tokio::task::block_in_place;
@@ -9,10 +10,10 @@ use crate::support::{
     kafka_brokers, wait_until,
 };
 
-/// Objects whose keys are data, or depend on the other slots of the server.
+/// The objects whose members are ignored, because their keys are data or depend on the server's other slots.
 const MAPS: [&str; 4] = [".other_slots[].decoding.", ".annotations.", ".labels.", ".not_read."];
 
-/// Fields that the scenarios below do not produce in every run.
+/// The file that lists the fields which the scenarios below do not produce in every run.
 const CONDITIONAL: &str = "json-conditional.txt";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,18 +21,25 @@ async fn json_fields_match_the_list() {
     let mut fields = Fields::default();
     observe_kafka_relay(&mut fields).await;
     observe_stdout_relay(&mut fields).await;
-    assert_listed("json.txt", &(&fields.0 - &listed(CONDITIONAL)));
+    let unconditional = &fields.0 - &listed(CONDITIONAL);
+    assert_listed("json.txt", &unconditional);
 }
 
+/// A conditional field cannot be observed reliably, so this searches the source code for a serialized field of its name.
 #[test]
 fn conditional_fields_are_still_declared() {
-    let structs = captured(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &source(&["src"]));
-    // A variant with a value is also a field.
-    let declared = captured(r"(\w+)(?:: |\(String\))", &String::from_iter(structs));
-    let letters = |name: &str| name.replace('_', "").to_lowercase();
-    let declared = Entries::from_iter(declared.iter().map(|it| letters(it)));
+    let serialized_types = captured(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &source(&["src"]));
+    // An enum variant that holds a string is also serialized as a field.
+    let declared = captured(r"(\w+)(?:: |\(String\))", &String::from_iter(serialized_types));
+    // Ignore case and underscores, because serde converts the names of variants.
+    let normalize = |name: &str| name.replace('_', "").to_lowercase();
+    let declared = Entries::from_iter(declared.iter().map(|it| normalize(it)));
+
     let mut observed = listed(CONDITIONAL);
-    observed.retain(|path| declared.contains(&letters(path.rsplit('.').next().unwrap())));
+    observed.retain(|path| {
+        let field_name = path.rsplit('.').next().unwrap();
+        declared.contains(&normalize(field_name))
+    });
     assert_listed(CONDITIONAL, &observed);
 }
 
@@ -51,9 +59,11 @@ async fn observe_kafka_relay(fields: &mut Fields) {
         .with("alerts.rules", json!([{"parked_events": {"above": 0, "for": "0s"}}]));
     Relay::init(&settings, &database.admin_url());
     sql.run(&format!("GRANT pg_monitor TO {name}; GRANT DELETE ON outbox TO {name}")).await;
+    // A second slot gives `/monitor/other_slots` an entry.
     database.create_witness().await;
     fields.command(&settings, "check", &[]);
 
+    // Event 1 will be delivered. Event 2 matches no route, and will be parked.
     database.insert("order", "a", 1).await;
     database.insert("unmatched", "b", 2).await;
     fields.command(&settings, "tail", &["--unconfirmed", "-n", "2"]);
@@ -62,17 +72,20 @@ async fn observe_kafka_relay(fields: &mut Fields) {
     let mut relay = Relay::streaming(&settings).await;
     database.wait_parked([2]).await;
     Reader::new(&topics).read_count(1);
-    for part in [
+    for pointer in [
         "/parked/obstacles/0",
         "/alerts/0",
         "/monitor/walsender",
         "/monitor/slot/decoding",
         "/monitor/other_slots/0",
     ] {
-        fields.status(&mut relay, part).await;
+        fields.status(&mut relay, pointer).await;
     }
-    fields.add("/alerts", &serde_json::from_str(&relay.get("/alerts").await.unwrap().1).unwrap());
-    fields.add("webhook", &wait_until("an alert", async || webhook.requests().pop()).await.body);
+
+    let (_, alerts_body) = relay.get("/alerts").await.unwrap();
+    fields.add("/alerts", &serde_json::from_str(&alerts_body).unwrap());
+    let alert_request = wait_until("an alert", async || webhook.requests().pop()).await;
+    fields.add("webhook", &alert_request.body);
     fields.command(&settings, "alerts list", &[]);
     fields.command(&settings, "parked list", &[]);
     fields.command(&settings, "parked show", &[&database.id(2).await]);
@@ -87,8 +100,10 @@ async fn observe_kafka_relay(fields: &mut Fields) {
     relay.wait_status("the reconnect", |it| it["reconnects"] == 1).await;
     fields.status(&mut relay, "/last_error").await;
     relay.wait_state("streaming").await;
+    // A second instance becomes a standby, and reports who holds the slot.
     fields.status(&mut Relay::start(&settings.clone().with_free_http_port()), "/holder").await;
 
+    // This event halts the relay, because a topic name cannot contain a space.
     database.insert("invalid topic", "c", 3).await;
     relay.wait_state("halted").await;
     fields.status(&mut relay, "/halted_events/0").await;
@@ -100,6 +115,7 @@ async fn observe_kafka_relay(fields: &mut Fields) {
     sql.run(&format!("ALTER PUBLICATION {name} DROP TABLE outbox")).await;
     fields.status(&mut relay, "/publication_gap").await;
 
+    // `hint` is the deprecated name of the log field `fix`.
     let line: Value = serde_json::from_str(&relay.wait_for_log(&[r#""fix":""#]).await).unwrap();
     assert_eq!(line["hint"], line["fix"], "the deprecated log field");
 }
@@ -131,16 +147,18 @@ async fn observe_stdout_relay(fields: &mut Fields) {
     fields.status(&mut relay, "/monitor/unsent_events").await;
 }
 
+/// The JSON fields seen so far. Each entry is an origin and a path, such as `/status .sinks[].name`.
 #[derive(Default)]
 struct Fields(Entries);
 
 impl Fields {
+    /// Adds the fields of `document`. Its `origin` is the command, HTTP path or output that produced it.
     fn add(&mut self, origin: &str, document: &Value) {
         let paths = paths(&format!("{origin} "), document).into_iter();
-        self.0.extend(paths.filter(|path| !MAPS.iter().any(|map| path.contains(map))));
+        self.0.extend(paths.filter(|path| !MAPS.iter().any(|ignored| path.contains(ignored))));
     }
 
-    /// Adds `/status` once it has a value at a JSON pointer.
+    /// Waits until `/status` has a value at the JSON `pointer`, then adds the fields of that document and returns it.
     async fn status(&mut self, relay: &mut Relay, pointer: &str) -> Value {
         let has_value = |status: &Value| status.pointer(pointer).is_some_and(|it| !it.is_null());
         let status = relay.wait_status(&format!("{pointer} in /status"), has_value).await;
@@ -148,6 +166,7 @@ impl Fields {
         status
     }
 
+    /// Runs a command with `--json`, and adds the fields of its output.
     fn command(&mut self, settings: &Settings, command: &str, arguments: &[&str]) {
         for document in run(settings, command, arguments) {
             self.add(command, &document);
@@ -155,7 +174,7 @@ impl Fields {
     }
 }
 
-/// The documents that a command prints with `--json`.
+/// Runs a command with `--json`, and returns the documents that it prints.
 fn run(settings: &Settings, command: &str, arguments: &[&str]) -> Vec<Value> {
     let words: Vec<_> =
         command.split(' ').chain(arguments.iter().copied()).chain(["--json"]).collect();
@@ -164,6 +183,7 @@ fn run(settings: &Settings, command: &str, arguments: &[&str]) -> Vec<Value> {
     Deserializer::from_slice(&output.stdout).into_iter().map(Result::unwrap).collect()
 }
 
+/// Creates a database whose outbox table can be both streamed and polled.
 async fn outbox() -> Database {
     let database = Database::create(Server::Newest, "surface").await;
     database.create_outbox().await;

@@ -1,4 +1,5 @@
-//! Reads a list in `tests/surface` and compares it with what a test observed.
+//! Provides the helpers of the public surface tests. Each file in `tests/surface` lists names that users depend on, one
+//! entry per line. A test collects the entries that the program has now, and compares them with such a file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,12 +12,14 @@ pub(super) type Entries = BTreeSet<String>;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
+/// Returns the entries of `file` in `tests/surface`.
 pub(super) fn listed(file: &str) -> Entries {
     let text = fs::read_to_string(format!("{ROOT}/tests/surface/{file}")).unwrap();
     let entries = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     entries.map(str::to_owned).collect()
 }
 
+/// Asserts that `file` lists exactly the `observed` entries.
 #[track_caller]
 pub(super) fn assert_listed(file: &str, observed: &Entries) {
     let listed = listed(file);
@@ -33,7 +36,7 @@ pub(super) fn assert_listed(file: &str, observed: &Entries) {
     assert!(problems.is_empty(), "{problems}");
 }
 
-/// The path of every object member in `value`, such as `.sinks[].name`, after `prefix`.
+/// Returns the path of every object member in `value`, such as `.sinks[].name`. Each path starts with `prefix`.
 pub(super) fn paths(prefix: &str, value: &Value) -> Entries {
     match value {
         Value::Array(items) => {
@@ -50,14 +53,15 @@ pub(super) fn paths(prefix: &str, value: &Value) -> Entries {
     }
 }
 
-/// The first group of each match of `pattern`.
+/// Returns the first capture group of each match of the regular expression `pattern` in `text`.
 pub(super) fn captured(pattern: &str, text: &str) -> Entries {
     Regex::new(pattern).unwrap().captures_iter(text).map(|found| found[1].to_owned()).collect()
 }
 
-/// The Rust code in these files and directories, without unit tests. For what the program cannot enumerate.
-pub(super) fn source(places: &[&str]) -> String {
-    places.iter().map(|place| code(&Path::new(ROOT).join(place))).collect()
+/// Returns the Rust code in these files and directories of the repository, without unit tests. Tests search it for
+/// names that the running program cannot list.
+pub(super) fn source(relative_paths: &[&str]) -> String {
+    relative_paths.iter().map(|path| code(&Path::new(ROOT).join(path))).collect()
 }
 
 fn code(path: &Path) -> String {
