@@ -1,4 +1,4 @@
-//! Upgrades from each commit in `tests/upgrade/releases.txt`.
+//! Tests the upgrade to the current binary from each released commit in `tests/upgrade/releases.txt`.
 //!
 //! `live` runs the released binaries (`make test-upgrade`). `stored` needs neither them nor git history: it starts
 //! from the schema and state that they wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.

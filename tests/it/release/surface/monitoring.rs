@@ -1,4 +1,5 @@
-//! Metrics with their types and labels, and alert rules.
+//! Tests that the metrics, their types and labels, and the alert rules match the lists in `tests/surface`, so that none
+//! disappears after a release.
 
 use pgoutbox::internals::metrics::{Family, families, metrics_at_start};
 use serde_json::{Value, json};
@@ -8,12 +9,14 @@ use crate::support::{Relay, Settings};
 
 #[test]
 fn metrics_match_the_list() {
-    // A scrape omits metrics without samples, so this asks the registry.
+    // Every sample has the `relay` label, so the list omits it.
     let scrape = metrics_at_start();
     assert!(
         scrape.lines().all(|line| line.starts_with('#') || line.contains("relay=\"")),
         "{scrape}"
     );
+
+    // A scrape omits the metrics that have no samples yet, so take the families from the registry.
     let mut observed = Entries::new();
     for Family { name, kind, labels } in families() {
         observed.insert(format!("{name} {kind}"));
@@ -29,19 +32,20 @@ fn alerts_match_the_list() {
         json!({"postgres": {"url": "postgres://relay@127.0.0.1/unused"}}),
         json!({"cassandra": cassandra}),
     ];
-    let rules = sources.map(|source| {
+    let rules_per_source = sources.map(|source| {
         let settings = Settings::from(json!({"source": source, "http": {"listen": "off"}}));
         let output = Relay::subcommand(&settings, "alerts", &["list", "--json"]);
         assert!(output.status.success(), "{output:?}");
         let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
         answer["alerts"].as_array().unwrap().clone()
     });
-    let built_in = rules.iter().flatten().map(|rule| {
+    let built_in = rules_per_source.iter().flatten().map(|rule| {
         let words = ["name", "severity", "metric"].map(|key| rule[key].as_str().unwrap());
         format!("built-in {}", words.join(" "))
     });
-    let rules = include_str!("../../../../deploy/prometheus/pgoutbox.rules.yml");
+
+    let rules_file = include_str!("../../../../deploy/prometheus/pgoutbox.rules.yml");
     let prometheus =
-        captured(r"- alert: (\w+)", rules).into_iter().map(|it| format!("prometheus {it}"));
+        captured(r"- alert: (\w+)", rules_file).into_iter().map(|it| format!("prometheus {it}"));
     assert_listed("alerts.txt", &built_in.chain(prometheus).collect());
 }

@@ -1,4 +1,5 @@
-//! The crate's public items. This file stops compiling if one of them disappears or changes its signature.
+//! Tests that the crate's public items match `tests/surface/rust.txt`. This file also stops compiling if one of them
+//! disappears or changes its signature.
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
@@ -11,10 +12,12 @@ use serde::de::DeserializeOwned;
 
 use super::list::{Entries, assert_listed, captured, source};
 
+// These constants exist only to make the compiler check the signatures, including that the `Lsn` methods are `const`.
 const _: fn() -> ExitCode = pgoutbox::cli::main;
 const _: u64 = Lsn::new(Lsn::ZERO.as_u64()).plus(1_u64).bytes_since(Lsn::ZERO);
 const _: () = has_traits::<Lsn>();
 
+/// Compiles only if `T` implements every trait that users of `Lsn` may rely on.
 const fn has_traits<T>()
 where
     T: Copy + Debug + Default + Ord + Hash + Display + FromStr + Serialize + DeserializeOwned,
@@ -28,6 +31,7 @@ fn public_items_match_the_list() {
     for path in modules {
         let module = path.rsplit("::").next().unwrap();
         let code = source(&[&format!("src/{}.rs", path.replace("::", "/"))]);
+        // This captures the keywords and the name of each public item, such as `const fn new`.
         let items = captured(r"(?m)^ *pub ((?:[a-z]+ )+\w+)", &code);
         observed.extend(items.iter().map(|item| format!("{module}: {item}")));
     }

@@ -1,4 +1,5 @@
-//! Configuration keys. The program rejects an unknown key, so a file that loads proves that its keys exist.
+//! Tests that the configuration keys match `tests/surface/yaml.txt`, so that none disappears after a release. The
+//! program rejects an unknown key, so a file that loads proves that its keys exist.
 
 use serde_json::Value;
 
@@ -22,11 +23,13 @@ fn configuration_keys_match_the_list() {
 
 #[test]
 fn every_key_that_the_parser_reads_is_listed() {
-    // The file of `config test` has its own keys.
-    let parser = source(&["src/config.rs", "src/config"])
+    // Exclude `route_test.rs`, which parses the test cases of `pgoutbox config test` and not the configuration.
+    let parser_code = source(&["src/config.rs", "src/config"])
         .replace(&source(&["src/config/route_test.rs"]), "");
-    let mut keys = captured(r#"\.(?:read|read_or|need|require)\(\s*"(\w+)""#, &parser);
+    // The parser passes each key as a string literal to one of these methods.
+    let mut keys = captured(r#"\.(?:read|read_or|need|require)\(\s*"(\w+)""#, &parser_code);
     assert!(keys.contains("brokers"), "the pattern no longer finds the parser's keys");
+
     let listed = listed("yaml.txt");
     keys.retain(|key| !listed.iter().any(|path| path.ends_with(&format!(".{key}"))));
     assert!(keys.is_empty(), "add {keys:?} to every-key.yaml and yaml.txt in tests/surface");

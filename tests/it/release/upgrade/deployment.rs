@@ -1,4 +1,8 @@
-//! A database, topics and one configuration, shared by a released binary and the current one.
+//! Provides [`Deployment`], on which the upgrade tests run a released binary and the current one in turn.
+//!
+//! The *seed* is the events that the release processes before the upgrade. It has three aggregate types: orders are only
+//! delivered, shipments are also resent, and payments are parked because their topic rejects them. A `History` is the
+//! set of committed events that a test expects in Kafka.
 
 use std::collections::BTreeSet;
 
@@ -16,31 +20,34 @@ use crate::support::{
 
 const SEED: &str = include_str!("../../../upgrade/seed.sql");
 
-/// The numbers of shipments, orders and payments in [`SEED`].
+/// How many shipments the seed has.
 pub(super) const SHIPMENTS: usize = 100;
 const ORDERS: usize = 10;
 const PAYMENTS: usize = 3;
 
+/// The database, the Kafka topics and the configuration that both binaries share.
 pub(super) struct Deployment {
     pub(super) release: Release,
     pub(super) mode: Mode,
     pub(super) database: Database,
     pub(super) topics: Topics,
-    /// Runs the current binary.
+    /// The settings that run the current binary.
     pub(super) current: Settings,
+    /// This is set if the release also leaves an incomplete key and a parked dead letter for the current binary.
     pub(super) leftovers: Option<Leftovers>,
 }
 
 impl Deployment {
-    /// An empty database. If the release parks events, Kafka rejects payments until [`Self::drain`].
+    /// Creates an empty database and the topics. If the release can park events, the payment topic rejects every event
+    /// as too large until [`Self::drain_parked_and_resend`].
     pub(super) async fn new(server: Server, release: Release, mode: Mode) -> Self {
         eprintln!("{release:?}, {mode:?}, {server:?}");
         let database = Database::create(server, "upgrade").await;
         let topics = Topics::new(&kafka_brokers(), "upgrade");
         topics.create("order", 3, 1, &[]).await;
         topics.create("shipment", 1, 1, &[]).await;
-        let limit = release.parks_and_resends().then_some(("max.message.bytes", "64"));
-        topics.create("payment", 1, 1, limit.as_slice()).await;
+        let size_limit = release.parks_and_resends().then_some(("max.message.bytes", "64"));
+        topics.create("payment", 1, 1, size_limit.as_slice()).await;
         let mut current = Settings::new(&database, &topics);
         if mode == Mode::Polling {
             current = current.with("source.postgres.mode", "table");
@@ -48,16 +55,16 @@ impl Deployment {
         Self { release, mode, database, topics, current, leftovers: None }
     }
 
-    /// Adds the events and routes of `leftovers`, if the release can store what they leave.
-    pub(super) fn with_leftovers(mut self, leftovers: Leftovers) -> Self {
+    /// Adds the events and routes of `work`, if the release can store incomplete keys and park dead letters.
+    pub(super) fn with_leftovers(mut self, work: Leftovers) -> Self {
         if self.release.has_incomplete_keys() {
-            self.current = leftovers.add_to(self.current);
-            self.leftovers = Some(leftovers);
+            self.current = work.add_to(self.current);
+            self.leftovers = Some(work);
         }
         self
     }
 
-    /// The SQL that writes the events which the release processes, in one transaction.
+    /// Returns the SQL that inserts the seed in one transaction.
     pub(super) fn seed(&self) -> String {
         match self.leftovers {
             Some(_) => format!("{SEED}{}", leftovers::SEED),
@@ -65,25 +72,26 @@ impl Deployment {
         }
     }
 
-    /// The same configuration with the released binary.
+    /// Returns the settings that run the released binary with the same configuration.
     pub(super) fn released(&self) -> Settings {
         let mut settings = self.current.clone();
         settings.program = self.release.binary();
         settings
     }
 
-    /// Sets the database up with the released binary, and runs it until it has processed [`SEED`].
+    /// Sets the database up with the released binary, and returns its running relay once that has processed the seed.
     pub(super) async fn install_release(&self) -> Relay {
         let settings = self.released();
         succeed(&settings, "init", &["--url", &self.database.admin_url(), "--create-table"]);
-        // The checker's writers use the other default name of this column.
+        // The relay accepts either name for the event type column, but the seed and the workloads insert into `type`.
         self.database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
         let relay = Relay::streaming(&settings).await;
         self.database.sql().run(&self.seed()).await;
+
         let mut delivered = SHIPMENTS + ORDERS;
         if self.release.parks_and_resends() {
-            let dead_letters = usize::from(self.leftovers.is_some());
-            let parked = PAYMENTS + dead_letters;
+            // The unfinished work includes one parked dead letter.
+            let parked = if self.leftovers.is_some() { PAYMENTS + 1 } else { PAYMENTS };
             self.wait_for(&format!("SELECT count(*) = {parked} FROM pgoutbox.parked")).await;
         } else {
             delivered += PAYMENTS;
@@ -95,15 +103,18 @@ impl Deployment {
         relay
     }
 
-    /// Stops the released relay, in the middle of a resend of `rate` events per second if it supports that.
+    /// Stops the released relay. If the release supports resends, this first starts resending the shipments at `rate`
+    /// events per second, so that the stop interrupts that resend.
     pub(super) async fn stop_release(&self, relay: Relay, rate: &str) {
         if !self.release.parks_and_resends() {
             return stop(relay).await;
         }
+
         let arguments = ["--aggregate-type", "shipment", "--rate", rate, "--no-wait"];
         succeed(&self.released(), "resend", &arguments);
         self.wait_for("SELECT bool_or((resend->>'sent')::int > 0) FROM pgoutbox.relay").await;
         stop(relay).await;
+
         let unfinished =
             format!("SELECT bool_or((resend->>'sent')::int < {SHIPMENTS}) FROM pgoutbox.relay");
         assert_eq!(self.database.sql().value(&unfinished).await.unwrap(), "t", "the resend ended");
@@ -124,13 +135,14 @@ impl Deployment {
         succeed(&self.current, "init", &["--url", &self.database.admin_url()]);
     }
 
-    /// Writes orders and payments, also with the keys of the parked events.
+    /// Returns a workload of orders and payments. Some of its events have the same keys as the parked ones.
     pub(super) fn workload(transactions: usize) -> Workload {
         Workload { transactions, types: &["order", "payment"], rows: 1..=4, ..Workload::default() }
     }
 
-    /// The events of [`SEED`], numbered so that they precede those of a workload.
+    /// Returns the history of the seed, numbered so that its events precede those of any workload.
     pub(super) async fn seeded(&self) -> History {
+        // The last column numbers each key's events up to 0, because a workload's numbers are positive.
         let query = "SELECT id, aggregate_type, aggregate_id, type, payload,
                        1 - row_number() OVER (PARTITION BY aggregate_type, aggregate_id ORDER BY id DESC)
                      FROM outbox WHERE type = 'seeded'";
@@ -151,7 +163,8 @@ impl Deployment {
         read_all(&history.of_type("order"), &mut Reader::new(&self.topics));
     }
 
-    /// Also waits until rejected payments are parked. Until then they hold the position back.
+    /// Waits until the orders of `history` are in Kafka and its rejected payments are parked. Until they are parked, the
+    /// payments keep the confirmed position from advancing.
     pub(super) async fn wait_until_settled(&self, history: &History) {
         self.wait_for_orders(history);
         if self.release.parks_and_resends() {
@@ -180,15 +193,19 @@ impl Deployment {
         self.assert_records(history, read_all(history, &mut Reader::new(&self.topics)).to_vec());
     }
 
-    /// The same if streamed events may be backfilled too, which gives the duplicates another timestamp.
+    /// Like [`Self::assert_delivered`], but ignores record timestamps in WAL mode. An event may be both streamed and
+    /// backfilled, and its two records then have different timestamps.
     pub(super) fn assert_delivered_with_backfill(&self, history: &History) {
         let mut records = read_all(history, &mut Reader::new(&self.topics)).to_vec();
-        for record in &mut records {
-            record.timestamp.take_if(|_| self.mode == Mode::Wal);
+        if self.mode == Mode::Wal {
+            for record in &mut records {
+                record.timestamp = None;
+            }
         }
         self.assert_records(history, records);
     }
 
+    /// Compares `history` with those `records` that no resend produced. Each key must end on its newest event.
     fn assert_records(&self, history: &History, mut records: Vec<Record>) {
         records.retain(|record| !is_resent(record));
         let report = judge_topics(history, &records, &self.topics);
@@ -196,16 +213,18 @@ impl Deployment {
         report.assert_newest_last();
     }
 
-    /// The numbers of the shipments that Kafka has as resent records. Checks their order.
+    /// Returns the payload number `n` of each shipment that has been resent to Kafka, and checks the order of those records.
     pub(super) async fn resent(&self) -> BTreeSet<u64> {
         let mut records = Reader::new(&self.topics).read_to_end().to_vec();
         records.retain(is_resent);
         let report = judge_topics(&self.seeded().await.of_type("shipment"), &records, &self.topics);
+        // The resend may be partial, so missing shipments are not an error here.
         Report { missing: Vec::new(), ..report }.assert_clean();
         let payloads = records.iter().map(|it| serde_json::from_str::<Value>(it.text()).unwrap());
         payloads.map(|payload| payload["n"].as_u64().unwrap()).collect()
     }
 
+    /// Waits until the SQL query `condition` returns true.
     pub(super) async fn wait_for(&self, condition: &str) {
         wait_until(condition, async || {
             self.database.sql().value(condition).await.filter(|value| value == "t")
@@ -214,22 +233,25 @@ impl Deployment {
     }
 }
 
+/// Terminates the relay, and asserts that it exits successfully.
 pub(super) async fn stop(mut relay: Relay) {
     assert_eq!(relay.terminate().await.code(), Some(0));
 }
 
+/// Runs a `pgoutbox` command, and asserts that it succeeds.
 pub(super) fn succeed(settings: &Settings, command: &str, arguments: &[&str]) {
     let output = block_in_place(|| Relay::command(settings, command, arguments));
     assert!(output.status.success(), "{command}: {output:?}");
 }
 
-/// The output of a command with `--json`, whatever its exit code.
+/// Runs a command with `--json` and returns its output, whatever its exit code.
 pub(super) fn json_of(settings: &Settings, command: &str, arguments: &[&str]) -> Value {
     let arguments = [arguments, &["--json"]].concat();
     let output = block_in_place(|| Relay::command(settings, command, &arguments));
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{command}: {output:?}"))
 }
 
+/// Returns the state that `pgoutbox trace` reports for the event `id`, such as `delivered`.
 pub(super) fn traced_state(settings: &Settings, id: &str) -> Value {
     json_of(settings, "trace", &[id])["events"][0]["state"].take()
 }

@@ -1,13 +1,18 @@
 //! Saves the schema and state of a stopped release as SQL, and loads them into another server.
 //!
+//! `record` saves these fixtures in `tests/upgrade`, and `stored` loads them to test upgrades without the released
+//! binaries. The *seed* is the events that the release has processed, all of which one transaction inserted.
+//!
 //! Server-specific values are stored as placeholders:
 //!
 //! - `${lsn:N}` is N bytes from the slot's position, or from the end of the WAL if the relay polls.
 //! - `${before_seed}` and `${after_seed}` are snapshots that see none or all of the seeded events.
-//! - `${before_seed_xid}` and `${after_seed_xid}` are the same as transaction IDs.
-//! - `${writer}` is the transaction that loads the state. Format 2 stores it to detect a restore.
-//! - `${yesterday}` replaces every date, except the creation time of the seeded events if receipts contain its digest.
-//! - The others are names, OIDs and transaction IDs: see [`identifiers`].
+//! - `${before_seed_xid}` and `${after_seed_xid}` are the `xmax` of those two snapshots.
+//! - `${writer}` is the ID of the transaction that loads the state. Version 2 of the state format stores its writer's
+//!   transaction ID to detect a restore.
+//! - `${yesterday}` replaces every date. If the release writes receipts, the seed's creation date is kept, because the
+//!   receipts contain a digest of the creation time.
+//! - The others are names, OIDs and transaction IDs: see [`server_identifiers`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,15 +27,18 @@ use super::release::Mode;
 use crate::support::{Database, Server, run_to_end};
 
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
+/// Separates the schema from the relay's state in a fixture file.
 const STATE: &str = "\n-- State\n";
+/// Precedes the last part of a fixture file, a JSON array of the numbers of the seeded shipments that were resent.
 const RESENT: &str = "\n-- Already resent: ";
 
-/// The creation time in [`Deployment::seed`].
+/// The SQL expression that [`Deployment::seed_sql`] uses for `created_at`.
 const SEEDED_AT: &str = "now() - interval '2 days'";
 
-/// The WAL starts above this. Smaller values are a polling relay's counters, which no server determines.
+/// No real LSN is below this. A smaller position is a polling relay's counter, which is the same on every server.
 const FIRST_LSN: u64 = 1 << 24;
 
+/// Writes the fixture file for the deployment's release and mode.
 pub(super) async fn save(deployment: &Deployment, server: Server) {
     let database = &deployment.database;
     let schema = dump_schema(database, server).replace(database.name(), "${name}");
@@ -40,7 +48,8 @@ pub(super) async fn save(deployment: &Deployment, server: Server) {
         .unwrap();
 }
 
-/// Returns the numbers of the shipments that the release had already resent.
+/// Loads the recorded schema, the seed and the recorded state into the deployment's empty database. Returns the numbers
+/// of the seeded shipments that the release had already resent.
 pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let text = fs::read_to_string(path(deployment)).expect("run `dev/test-upgrade record`");
     let (schema, rest) = text.split_once(STATE).unwrap();
@@ -48,6 +57,8 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let sql = deployment.database.sql();
     let name = deployment.database.name();
     sql.run(&schema.replace("${name}", name)).await;
+
+    // Insert the seed between two snapshots. If the state has receipts, use the creation time that they recorded.
     let before = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     let seeded_at = regex(r#""oldest_created": "(.+?)""#).captures(state);
     let seeded_at = seeded_at.map_or(SEEDED_AT.to_owned(), |found| format!("'{}'", &found[1]));
@@ -56,12 +67,16 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     if deployment.mode == Mode::Wal {
         sql.run(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     }
+
+    // Determine this server's value for each placeholder.
     let yesterday = sql.value("SELECT current_date - 1").await.unwrap();
     let mut values = identifiers(deployment).await;
     let xmax = |snapshot: &str| snapshot.split(':').nth(1).unwrap().to_owned();
     values.extend([("before_seed_xid", xmax(&before)), ("after_seed_xid", xmax(&after))]);
     values.extend([("before_seed", before), ("after_seed", after), ("yesterday", yesterday)]);
     let base = base_lsn(&deployment.database).await;
+
+    // Insert the state in the transaction that it names as its writer.
     sql.run("BEGIN").await;
     values.insert("writer", sql.value("SELECT pg_current_xact_id()").await.unwrap());
     let state = regex(r"\$\{(.+?)\}").replace_all(state, |found: &Captures<'_>| {
@@ -79,15 +94,19 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
 fn dump_schema(database: &Database, server: Server) -> String {
     let mut pg_dump = Command::new(server.programs().join("pg_dump"));
     let dump = run_to_end(pg_dump.args(["--schema-only", "--no-owner", &database.admin_url()]));
+    // Remove empty lines, comments, psql meta-commands and session settings.
     let noise = regex(r"(?m)^((--|\\|SET |SELECT pg_catalog\.set_config).*)?\n");
     noise.replace_all(&dump, "").into_owned()
 }
 
+/// Returns an `INSERT` statement for each table in the schema `pgoutbox`, which restores its current rows.
 async fn dump_state(database: &Database) -> String {
     let tables =
         "SELECT 'pgoutbox.' || tablename FROM pg_tables WHERE schemaname = 'pgoutbox' ORDER BY 1";
     let mut state = String::new();
-    for table in database.sql().rows(tables).await.into_iter().flatten().flatten() {
+    let table_rows = database.sql().rows(tables).await;
+    for table_row in table_rows {
+        let table = table_row[0].as_deref().unwrap();
         let query = format!("SELECT coalesce(jsonb_pretty(jsonb_agg(t)), '[]') FROM {table} t");
         let rows = database.sql().value(&query).await.unwrap();
         state += &format!(
@@ -97,8 +116,10 @@ async fn dump_state(database: &Database) -> String {
     state
 }
 
+/// Replaces the server-specific values in the dumped `state` with the placeholders that the module comment lists.
 async fn with_placeholders(deployment: &Deployment, mut state: String) -> String {
     let database = &deployment.database;
+    // Replace each snapshot, which has the form `xmin:xmax:xip_list`.
     let snapshot = regex(r#""(\d+:\d+:[\d,]*)\\?""#);
     while let Some(range) = snapshot.captures(&state).map(|found| found.get(1).unwrap().range()) {
         let text = &state[range.clone()];
@@ -106,44 +127,58 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         let sees_seed = database.sql().value(&query).await.unwrap() == "t";
         state.replace_range(range, if sees_seed { "${after_seed}" } else { "${before_seed}" });
     }
-    let seed = database.sql().value("SELECT xid FROM outbox LIMIT 1").await.unwrap();
-    let horizon = |found: &Captures<'_>| {
-        let is_after = found[2].parse::<u64>().unwrap() > seed.parse().unwrap();
+
+    // Replace the transaction ID of each stored `horizon`, depending on whether it is later than the seed's.
+    let seed_xid = database.sql().value("SELECT xid FROM outbox LIMIT 1").await.unwrap();
+    let horizon_placeholder = |found: &Captures<'_>| {
+        let is_after = found[2].parse::<u64>().unwrap() > seed_xid.parse().unwrap();
         format!("{}${{{}_seed_xid}}", &found[1], if is_after { "after" } else { "before" })
     };
     state = regex(r#"("horizon\\?": ?(?:\{\s*"xid": )?)(\d+)"#)
-        .replace_all(&state, horizon)
+        .replace_all(&state, horizon_placeholder)
         .into_owned();
+
+    // In the row whose slot name ends with `/state`, `epoch` holds the writer's transaction ID.
     state =
         regex(r#"(/state",\s+"epoch": )\d+"#).replace_all(&state, "${1}$${writer}").into_owned();
+
+    // Replace the dates, except for the one that receipts depend on.
     let seeded_on = database
         .sql()
         .value("SELECT (created_at AT TIME ZONE 'UTC')::date FROM outbox LIMIT 1")
         .await;
-    let kept = seeded_on.filter(|_| deployment.release.has_receipts());
-    let date = |found: &Captures<'_>| match kept.as_deref() == Some(&found[1]) {
-        true => found[0].to_owned(),
-        false => format!("${{yesterday}}{}", &found[2]),
+    let kept_date = if deployment.release.has_receipts() { seeded_on } else { None };
+    let date_placeholder = |found: &Captures<'_>| {
+        if kept_date.as_deref() == Some(&found[1]) {
+            found[0].to_owned()
+        } else {
+            format!("${{yesterday}}{}", &found[2])
+        }
     };
-    state = regex(r"\b(\d{4}-\d\d-\d\d)([T ])").replace_all(&state, date).into_owned();
-    // The polling lease names the recording machine and its boot ID.
+    state = regex(r"\b(\d{4}-\d\d-\d\d)([T ])").replace_all(&state, date_placeholder).into_owned();
+
+    // The polling lease names the recording machine and its boot ID, so replace them with fixed values.
     let other_machine = format!(" on example, process {}", Uuid::nil());
     state = regex(r" on \S+, process [0-9a-f-]+").replace_all(&state, other_machine).into_owned();
-    // A resend's hashes of the routes cover this run's addresses. Without them, it takes the routes as unchanged.
+    // A resend stores hashes of the routes, which depend on this run's addresses. Remove them, so that the resumed resend
+    // treats the routes as unchanged.
     state = regex(r#""routes": \[[\d,\s]+\]"#).replace_all(&state, r#""routes": []"#).into_owned();
+
     for (name, value) in identifiers(deployment).await {
         let value = regex(&format!(r"\b{}\b", regex::escape(&value)));
         state = value.replace_all(&state, NoExpand(&format!("${{{name}}}"))).into_owned();
     }
+
+    // Replace each LSN with its offset from the base. Polling counters and the maximum LSN depend on no server, and stay.
     let base = base_lsn(database).await;
-    let relative = |found: &Captures<'_>| match found[1].parse::<Lsn>().unwrap() {
+    let lsn_placeholder = |found: &Captures<'_>| match found[1].parse::<Lsn>().unwrap() {
         lsn if !(FIRST_LSN..u64::MAX).contains(&lsn.as_u64()) => found[0].to_owned(),
         lsn => format!("\"${{lsn:{}}}", i128::from(lsn.as_u64()) - i128::from(base)),
     };
-    regex(r#""([0-9A-F]+/[0-9A-F]+)\b"#).replace_all(&state, relative).into_owned()
+    regex(r#""([0-9A-F]+/[0-9A-F]+)\b"#).replace_all(&state, lsn_placeholder).into_owned()
 }
 
-/// The values of this server and database, by placeholder name.
+/// Returns the names, OIDs and transaction IDs of this deployment, by placeholder name.
 async fn identifiers(deployment: &Deployment) -> BTreeMap<&'static str, String> {
     let mut values = BTreeMap::from([
         ("topics", deployment.topics.prefix().to_owned()),
@@ -159,11 +194,15 @@ async fn identifiers(deployment: &Deployment) -> BTreeMap<&'static str, String> 
         ("publication_xmin", "SELECT xmin FROM pg_publication"),
         ("publication_rel_oid", "SELECT oid FROM pg_publication_rel"),
     ] {
-        values.extend(deployment.database.sql().value(query).await.map(|value| (name, value)));
+        // A polling relay has no publication, so some queries may return no row.
+        if let Some(value) = deployment.database.sql().value(query).await {
+            values.insert(name, value);
+        }
     }
     values
 }
 
+/// Returns the LSN that `${lsn:N}` is relative to: the slot's confirmed position, or without a slot the end of the WAL.
 async fn base_lsn(database: &Database) -> u64 {
     database.confirmed().await.unwrap_or(database.wal_end().await).as_u64()
 }

@@ -1,4 +1,5 @@
-//! An incomplete key and a parked dead letter, which a release leaves in its fixture and the current binary must finish.
+//! Makes a released binary leave unfinished work in its recorded state, and checks that the current binary finishes it
+//! after the upgrade. The work is one incomplete key and one parked dead letter.
 //!
 //! Their events go to a webhook, so that the checks of the Kafka topics do not see them.
 
@@ -8,7 +9,8 @@ use tokio::task::block_in_place;
 use super::deployment::succeed;
 use crate::support::{HttpMock, Relay, Settings, wait_until};
 
-/// Written in the transaction of the other seeded events. The refunds share a key, and the complaint becomes a dead letter.
+/// Inserts the refunds 114 and 115, which share a key, and the complaint 116, which becomes a dead letter. It runs in the
+/// same transaction as `tests/upgrade/seed.sql`, whose events are numbered up to 113.
 pub(super) const SEED: &str = "
     INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload, created_at)
     SELECT lpad(n::text, 32, '0')::uuid, CASE WHEN n <= 115 THEN 'refund' ELSE 'complaint' END,
@@ -17,12 +19,14 @@ pub(super) const SEED: &str = "
 
 const NEWEST_REFUND: &str = r#"{"n": 115}"#;
 
+/// The webhook that receives the refunds, the complaint and its dead letter.
 pub(super) struct Leftovers {
     webhook: HttpMock,
 }
 
 impl Leftovers {
-    /// For the release: the webhook rejects the complaint and a resend of the newest refund, and is unavailable for dead letters.
+    /// Starts the webhook for the released binary. It rejects the complaint and any resend of the newest refund, and is
+    /// unavailable for dead letters.
     pub(super) async fn failing() -> Self {
         let answer = |request: &str| {
             let is_resent = request.to_lowercase().contains("pgoutbox-resent");
@@ -40,12 +44,12 @@ impl Leftovers {
         Self { webhook: HttpMock::start(answer).await }
     }
 
-    /// For the current binary: the webhook accepts everything.
+    /// Starts the webhook for the current binary, which accepts every request.
     pub(super) async fn accepting() -> Self {
         Self { webhook: HttpMock::start(|_| (200, String::new())).await }
     }
 
-    /// Adds the webhook and its routes, before the one route of `settings`.
+    /// Adds the webhook sink to `settings`, and puts its routes before the one existing route.
     pub(super) fn add_to(&self, settings: Settings) -> Settings {
         let file: serde_json::Value = serde_json::from_str(&settings.text()).unwrap();
         let routes = json!([
@@ -57,7 +61,7 @@ impl Leftovers {
         settings.with("sinks.hooks.http.url", self.webhook.url.as_str()).with("routes", routes)
     }
 
-    /// Has the running release resend the refunds, which leaves their key on the older one.
+    /// Makes the running release resend the refunds. The webhook rejects the newest one, which leaves their key incomplete.
     pub(super) fn make_key_incomplete(released: &Settings) {
         let arguments = ["--aggregate-type", "refund"];
         let output = block_in_place(|| Relay::command(released, "resend", &arguments));
@@ -65,13 +69,14 @@ impl Leftovers {
         assert!(incomplete_keys(released).contains("refund/r-1"));
     }
 
-    /// Checks that the running relay has delivered the dead letter as one, and that it can repair the key.
+    /// Checks that the running relay delivers the parked complaint to the dead letter path, and can repair the incomplete key.
     pub(super) async fn assert_finished(&self, current: &Settings) {
         let letters = wait_until("the dead letter", async || {
             Some(self.take_requests()).filter(|requests| !requests.is_empty())
         })
         .await;
         for letter in letters {
+            // A dead letter carries the status code of the original rejection.
             assert!(letter.starts_with("POST /dead") && letter.contains("422"), "{letter}");
         }
 
@@ -82,7 +87,7 @@ impl Leftovers {
         assert!(incomplete_keys(current).contains("no incomplete keys"));
     }
 
-    /// The requests since the last call. The sink also opens connections without sending one.
+    /// Returns the requests since the last call, without the empty entries of connections on which the sink sent nothing.
     fn take_requests(&self) -> Vec<String> {
         let mut requests = self.webhook.take_requests();
         requests.retain(|request| !request.is_empty());
@@ -90,6 +95,7 @@ impl Leftovers {
     }
 }
 
+/// Returns the output of `resend --incomplete --dry-run`, which lists the incomplete keys.
 fn incomplete_keys(settings: &Settings) -> String {
     let output =
         block_in_place(|| Relay::command(settings, "resend", &["--incomplete", "--dry-run"]));

@@ -1,8 +1,12 @@
-//! Upgrade, migration, rollback and a second upgrade with the released binaries, while writers keep committing.
+//! Tests an upgrade, a schema migration, a rollback and a second upgrade with the real released binaries, while writers
+//! keep committing. The submodules test further scenarios.
 
-/// Defines a test per scenario and mode, for each release that has the features of format `$format`.
+/// Defines one test for each scenario function and source mode.
+///
+/// The entry `name: min_state_format = 1, wal = Wal;` defines the test `name::wal`. That test calls the function `name`
+/// in WAL mode for each release whose stored state has format version 1 or later.
 macro_rules! scenarios {
-    ($($name:ident: $format:literal, $($test:ident = $mode:ident),+;)+) => {$(
+    ($($name:ident: min_state_format = $format:literal, $($test:ident = $mode:ident),+;)+) => {$(
         mod $name {
             use crate::release::upgrade::release::{Mode, Release};
             $(
@@ -45,7 +49,7 @@ async fn polling_relays_survive_upgrade_and_rollback() {
     }
 }
 
-/// The rows that the release has delivered must raise no alarm, with or without receipts.
+/// Asserts that the audit reports none of the rows that the release has delivered, whether or not it wrote receipts.
 fn assert_accounted_for(deployment: &Deployment) {
     let audit = Relay::command(&deployment.current, "audit", &["--json"]);
     assert!(audit.status.success(), "{audit:?}");
@@ -56,9 +60,11 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     let deployment = Deployment::new(Server::Oldest, release, mode).await;
     let database = &deployment.database;
     let relay = deployment.install_release().await;
+    // The history collects every committed event, all of which must be in Kafka at the end.
     let mut history = deployment.seeded().await;
     let load = Workload { types: &["order"], ..Workload::endless() }.start(database).await;
-    deployment.stop_release(relay, "3").await;
+    let resends_per_second = "3";
+    deployment.stop_release(relay, resends_per_second).await;
 
     eprintln!("replacing only the binary");
     history.merge(Deployment::workload(100).run(database).await);

@@ -1,4 +1,5 @@
-//! Rewrites the fixtures with the released binaries.
+//! Records the upgrade fixtures in `tests/upgrade`. It runs each released binary, stops it with work unfinished, and
+//! saves its schema and state, from which the tests in `stored` upgrade.
 
 use super::deployment::Deployment;
 use super::fixture;
@@ -18,7 +19,8 @@ async fn record(mode: Mode) {
         let deployment = Deployment::new(Server::Oldest, release, mode).await;
         let deployment = deployment.with_leftovers(Leftovers::failing().await);
         let relay = deployment.install_release().await;
-        deployment.stop_release(relay, "25").await;
+        let resends_per_second = "25";
+        deployment.stop_release(relay, resends_per_second).await;
         fixture::save(&deployment, Server::Oldest).await;
     }
 }

@@ -1,11 +1,16 @@
-//! The released commits, and the features that each one had.
+//! Describes the releases that the upgrade tests start from, and which features each one has.
+//!
+//! Later releases keep every earlier feature. Each `has_…` method therefore requires the previous feature, and excludes
+//! the one commit that had only that.
 
 use std::env;
 use std::path::PathBuf;
 
+/// A release, identified by its commit hash in `tests/upgrade/releases.txt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Release(pub(super) &'static str);
 
+/// How the relay reads the outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     Wal,
@@ -13,14 +18,15 @@ pub(super) enum Mode {
 }
 
 impl Release {
-    /// Had no parked events, polling or resend.
+    /// The first release, which supports neither parking, polling nor resends.
     pub(super) const FIRST: Self = Self("08730b5");
 
-    /// The releases that support a source mode. A commit in `PGOUTBOX_RELEASE` selects only that one.
+    /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE` selects only that release.
     pub(super) fn with(mode: Mode) -> impl Iterator<Item = Self> {
         let all = include_str!("../../../upgrade/releases.txt").lines().map(Self);
-        let only = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
-        let all = all.filter(move |release| only.is_empty() || only == release.0);
+        let selected_commit = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
+        let all =
+            all.filter(move |release| selected_commit.is_empty() || selected_commit == release.0);
         all.filter(move |release| mode == Mode::Wal || *release != Self::FIRST)
     }
 
@@ -36,7 +42,7 @@ impl Release {
         self.has_receipts() && self.0 != "536c7c07"
     }
 
-    /// Whether it stores incomplete keys, and parks dead letters.
+    /// Returns whether the release stores incomplete keys and parks dead letters.
     pub(super) fn has_incomplete_keys(self) -> bool {
         self.has_schedule() && self.0 != "c7366a4d"
     }
@@ -45,7 +51,7 @@ impl Release {
         format <= self.format()
     }
 
-    /// The state format that it writes.
+    /// Returns the version of the stored state's format that the release writes.
     pub(super) fn format(self) -> u32 {
         match self.0 {
             "08730b5" => 0,
@@ -54,6 +60,7 @@ impl Release {
         }
     }
 
+    /// Returns the path of the release's binary, which `make test-upgrade` builds.
     pub(super) fn binary(self) -> PathBuf {
         let directory = env::var_os("PGOUTBOX_RELEASES");
         PathBuf::from(directory.expect("PGOUTBOX_RELEASES is not set: run `make test-upgrade`"))

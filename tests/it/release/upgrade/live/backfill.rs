@@ -1,4 +1,7 @@
-//! Backfills that one binary begins and the other finishes.
+//! Tests backfills that a released binary begins and the current one finishes, and the reverse.
+//!
+//! The event types say when a row is delivered. To interrupt a backfill at a known point, a relay gets a route only for
+//! `early` events, and so halts at the first `late` one. `live` events are written after the backfill has begun.
 
 use serde_json::json;
 
@@ -7,93 +10,114 @@ use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
 scenarios! {
-    existing_rows_are_finished: 1, wal = Wal, polling = Polling;
-    selected_rows_are_finished: 1, wal = Wal, polling = Polling;
-    a_selection_spares_later_rows: 1, wal = Wal, polling = Polling;
-    a_recovery_is_finished: 1, wal = Wal;
-    a_backfill_survives_a_rollback: 1, wal = Wal, polling = Polling;
-    a_pin_survives_a_rollback: 1, wal = Wal, polling = Polling;
+    existing_rows_are_finished: min_state_format = 1, wal = Wal, polling = Polling;
+    selected_rows_are_finished: min_state_format = 1, wal = Wal, polling = Polling;
+    a_selection_spares_later_rows: min_state_format = 1, wal = Wal, polling = Polling;
+    a_recovery_is_finished: min_state_format = 1, wal = Wal;
+    a_backfill_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
+    a_pin_survives_a_rollback: min_state_format = 1, wal = Wal, polling = Polling;
 }
 
-/// The releases store their cursor after each page of 5,000 rows. The rest of the early events is sent again.
+/// A backfill stores its cursor after each page of 5,000 rows, so this many events take it past its first page.
+const EVENTS_PAST_FIRST_PAGE: usize = 5001;
+
+/// The backlog has 6,500 early events. Those after the first page are sent again when the backfill resumes.
 const FEW: usize = 1500;
 
-async fn existing_rows_are_finished(mut it: Scenario) {
-    write_backlog(&mut it).await;
-    it.init(&it.released(), &["--existing", "send"]);
-    upgrade_halfway(it).await;
+async fn existing_rows_are_finished(mut scenario: Scenario) {
+    write_backlog(&mut scenario).await;
+    scenario.init(&scenario.released(), &["--existing", "send"]);
+    upgrade_halfway(scenario).await;
 }
 
-async fn selected_rows_are_finished(mut it: Scenario) {
-    write_backlog(&mut it).await;
-    it.expected.retain(|n, _| n % 5 != 0);
-    it.init(&it.released(), &["--existing", "send", "--existing-where", "seq % 5 <> 0"]);
-    upgrade_halfway(it).await;
+async fn selected_rows_are_finished(mut scenario: Scenario) {
+    write_backlog(&mut scenario).await;
+    scenario.expected.retain(|n, _| n % 5 != 0);
+    scenario
+        .init(&scenario.released(), &["--existing", "send", "--existing-where", "seq % 5 <> 0"]);
+    upgrade_halfway(scenario).await;
 }
 
-/// The release stops within its first page, and so has stored no round.
-async fn a_selection_spares_later_rows(mut it: Scenario) {
-    it.write("outbox", "early", 1..=10).await;
-    it.write("outbox", "late", 11..=20).await;
-    it.expected.retain(|n, _| n % 5 != 0);
-    it.init(&it.released(), &["--existing", "send", "--existing-where", "seq % 5 <> 0"]);
-    it.stop(halted(it.released(), 8).await, "TERM").await;
-    it.write("outbox", "live", 21..=30).await;
-    it.finish(Relay::start(&it.current()), 8).await;
+/// `--existing-where` must not exclude rows that are written after `init`. The release stops within its first page, so
+/// it has not yet stored any progress of the backfill.
+async fn a_selection_spares_later_rows(mut scenario: Scenario) {
+    scenario.write("outbox", "early", 1..=10).await;
+    scenario.write("outbox", "late", 11..=20).await;
+    scenario.expected.retain(|n, _| n % 5 != 0);
+    scenario
+        .init(&scenario.released(), &["--existing", "send", "--existing-where", "seq % 5 <> 0"]);
+    // The filter selects 8 of the 10 early events. All 8 may be sent again.
+    scenario.stop(halted(scenario.released(), 8).await, "TERM").await;
+    scenario.write("outbox", "live", 21..=30).await;
+    scenario.finish(Relay::start(&scenario.current()), 8).await;
 }
 
-async fn a_recovery_is_finished(mut it: Scenario) {
-    it.init(&it.released(), &[]);
-    it.database.drop_slots().await;
-    write_backlog(&mut it).await;
-    succeed(&it.released(), "recover", &[]);
-    upgrade_halfway(it).await;
+async fn a_recovery_is_finished(mut scenario: Scenario) {
+    scenario.init(&scenario.released(), &[]);
+    scenario.database.drop_slots().await;
+    write_backlog(&mut scenario).await;
+    succeed(&scenario.released(), "recover", &[]);
+    upgrade_halfway(scenario).await;
 }
 
-async fn a_backfill_survives_a_rollback(mut it: Scenario) {
-    write_backlog(&mut it).await;
-    it.init(&it.current(), &["--existing", "send"]);
-    it.stop(halted(it.current(), 5001).await, "TERM").await;
-    it.write("outbox", "live", 9001..=9010).await;
-    // A release with an earlier format restarts the backfill. The others continue it.
-    let sent_again = if it.release.format() < 2 { 5001 } else { 0 };
-    it.stop(halted(it.released(), sent_again).await, "TERM").await;
-    it.finish(Relay::start(&it.current()), 2 * 6500).await;
+async fn a_backfill_survives_a_rollback(mut scenario: Scenario) {
+    write_backlog(&mut scenario).await;
+    scenario.init(&scenario.current(), &["--existing", "send"]);
+    scenario.stop(halted(scenario.current(), EVENTS_PAST_FIRST_PAGE).await, "TERM").await;
+    scenario.write("outbox", "live", 9001..=9010).await;
+
+    // A release whose state format is older than version 2 restarts the backfill. The others continue it.
+    let sent_again = if scenario.release.format() < 2 { EVENTS_PAST_FIRST_PAGE } else { 0 };
+    scenario.stop(halted(scenario.released(), sent_again).await, "TERM").await;
+    // At worst, the rollback and the second upgrade each repeat all 6,500 early events.
+    scenario.finish(Relay::start(&scenario.current()), 2 * 6500).await;
 }
 
-async fn a_pin_survives_a_rollback(mut it: Scenario) {
-    it.init(&it.released(), &[]);
-    it.stop(Relay::streaming(&it.current()).await, "TERM").await;
-    it.write("outbox2", "early", 1..=10).await;
-    it.set_tables(json!(["app.outbox", "app.outbox2"]));
-    it.init(&it.current(), &["--existing", "send"]);
-    it.write("outbox", "live", 11..=20).await;
-    let mut old = Relay::start(&it.released());
+async fn a_pin_survives_a_rollback(mut scenario: Scenario) {
+    scenario.init(&scenario.released(), &[]);
+    scenario.stop(Relay::streaming(&scenario.current()).await, "TERM").await;
+
+    // The current binary adds a table with existing rows, which pins that table until it is backfilled.
+    scenario.write("outbox2", "early", 1..=10).await;
+    scenario.set_tables(json!(["app.outbox", "app.outbox2"]));
+    scenario.init(&scenario.current(), &["--existing", "send"]);
+    scenario.write("outbox", "live", 11..=20).await;
+
+    // Roll back before the backfill has run. The release delivers at least the 10 live events.
+    let mut old = Relay::start(&scenario.released());
     old.wait_printed(10).await;
-    it.stop(old, "TERM").await;
+    scenario.stop(old, "TERM").await;
 
-    it.sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
-    let clean = Relay::command(&it.released(), "clean", &["--keep", "1m"]);
+    // The release's retention must not delete the pinned table's undelivered rows.
+    scenario.sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
+    let clean = Relay::command(&scenario.released(), "clean", &["--keep", "1m"]);
     assert!(clean.status.success(), "{clean:?}");
     // A release with the current format may have backfilled the table by now.
-    let left = it.database.sql().value("SELECT count(*) FROM app.outbox2").await.unwrap();
-    assert!(left == "10" || (1..=10).all(|n| it.delivered.contains(&n)), "{left} rows are left");
-    it.finish(Relay::start(&it.current()), 20).await;
+    let left = scenario.database.sql().value("SELECT count(*) FROM app.outbox2").await.unwrap();
+    assert!(
+        left == "10" || (1..=10).all(|n| scenario.delivered.contains(&n)),
+        "{left} rows are left"
+    );
+    scenario.finish(Relay::start(&scenario.current()), 20).await;
 }
 
-async fn write_backlog(it: &mut Scenario) {
-    it.write("outbox", "early", 1..=6500).await;
-    it.write("outbox", "late", 6501..=9000).await;
+async fn write_backlog(scenario: &mut Scenario) {
+    scenario.write("outbox", "early", 1..=6500).await;
+    scenario.write("outbox", "late", 6501..=9000).await;
 }
 
-async fn upgrade_halfway(mut it: Scenario) {
-    it.stop(halted(it.released(), 5001).await, "TERM").await;
-    assert!((FEW + 1..it.expected.len()).contains(&it.delivered.len()));
-    it.write("outbox", "live", 9001..=9010).await;
-    it.finish(Relay::start(&it.current()), FEW).await;
+/// Halts the release in the middle of the backlog, and checks that the current binary resumes from the stored cursor.
+async fn upgrade_halfway(mut scenario: Scenario) {
+    scenario.stop(halted(scenario.released(), EVENTS_PAST_FIRST_PAGE).await, "TERM").await;
+    // The backfill must be unfinished, but so far along that restarting it would exceed the limit on duplicates.
+    let delivered = scenario.delivered.len();
+    assert!(delivered > FEW && delivered < scenario.expected.len());
+
+    scenario.write("outbox", "live", 9001..=9010).await;
+    scenario.finish(Relay::start(&scenario.current()), FEW).await;
 }
 
-/// A relay that has halted at the first late event, after at least `count` early ones.
+/// Starts a relay, and returns it once it has halted at the first late event and printed at least `count` early ones.
 async fn halted(settings: Settings, count: usize) -> Relay {
     let routes = json!([{"match": {"event_type": "early"}, "sink": "out"}]);
     let mut relay = Relay::start(&settings.with("routes", routes).halting());

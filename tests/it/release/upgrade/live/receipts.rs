@@ -1,4 +1,5 @@
-//! Receipts and horizons across an upgrade, a rollback and a second upgrade.
+//! Tests that receipts stay valid, and receipt horizons stay unchanged, across an upgrade, a rollback and a second
+//! upgrade.
 
 use serde_json::{Value, json};
 
@@ -7,53 +8,66 @@ use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, wait_until};
 
 scenarios! {
-    stay_valid_and_required: 2, wal = Wal, polling = Polling;
+    stay_valid_and_required: min_state_format = 2, wal = Wal, polling = Polling;
 }
 
+/// Selects a JSON array of the receipt horizon of each table, followed by the relay's own. Version 2 of the state format
+/// keeps them in the `resend` column of the row whose slot name ends with `/state`.
 const HORIZONS: &str = "\
 SELECT jsonb_path_query_array(resend, '$.tables.*.horizon.horizon') || (resend #> '{receipts,horizon}')
 FROM pgoutbox.relay WHERE slot LIKE '%/state' AND polled::jsonb -> 'version' = '2'";
 
-async fn stay_valid_and_required(mut it: Scenario) {
-    if !it.release.has_receipts() {
+async fn stay_valid_and_required(mut scenario: Scenario) {
+    if !scenario.release.has_receipts() {
         return;
     }
-    it.sql(
+
+    // One table has the default column for the creation time, and the other names its own for retention.
+    scenario.sql(
         "ALTER TABLE app.outbox ALTER created_at SET DEFAULT now();
          ALTER TABLE app.outbox2 DROP created_at, ADD inserted_at timestamptz NOT NULL DEFAULT now()",
     )
     .await;
     let retention = json!({"keep": "1h", "column": "inserted_at"});
-    it.set_tables(json!(["app.outbox", {"table": "app.outbox2", "retention": retention}]));
-    it.init(&it.released(), &[]);
-    it.stop(Relay::streaming(&it.released()).await, "TERM").await;
-    let original = horizons(&it).await;
+    scenario.set_tables(json!(["app.outbox", {"table": "app.outbox2", "retention": retention}]));
+    scenario.init(&scenario.released(), &[]);
+    scenario.stop(Relay::streaming(&scenario.released()).await, "TERM").await;
+    let original = horizons(&scenario).await;
+    // There is one horizon for each of the two tables, and one for the relay.
     assert_eq!(original.len(), 3, "{original:?}");
 
-    for (n, settings) in (1..).zip([it.released(), it.current(), it.released(), it.current()]) {
-        it.write("outbox", "live", n..=n).await;
-        it.write("outbox2", "live", 100 + n..=100 + n).await;
+    // Run `n` delivers event `n` from the first table and event `100 + n` from the second.
+    for (n, settings) in (1..).zip([
+        scenario.released(),
+        scenario.current(),
+        scenario.released(),
+        scenario.current(),
+    ]) {
+        scenario.write("outbox", "live", n..=n).await;
+        scenario.write("outbox2", "live", 100 + n..=100 + n).await;
         let mut relay = Relay::streaming(&settings).await;
-        it.init(&settings, &[]);
-        it.wait_delivered(&mut relay).await;
+        scenario.init(&settings, &[]);
+        scenario.wait_delivered(&mut relay).await;
         wait_until("the audit to compare every row", async || {
-            (json_of(&settings, "audit", &[])["compared"] == it.expected.len()).then_some(())
+            (json_of(&settings, "audit", &[])["compared"] == scenario.expected.len()).then_some(())
         })
         .await;
-        it.stop(relay, "TERM").await;
-        assert_eq!(horizons(&it).await, original, "run {n}");
+        scenario.stop(relay, "TERM").await;
+
+        assert_eq!(horizons(&scenario).await, original, "run {n}");
         assert_eq!(json_of(&settings, "audit", &[])["unaccounted"], json!([]), "run {n}");
-        for id in it.expected.keys() {
+        for id in scenario.expected.keys() {
             assert_eq!(traced_state(&settings, &id.to_string()), "delivered", "run {n}, ID {id}");
         }
     }
-    assert_eq!(it.delivered.len(), it.expected.len());
+    assert_eq!(scenario.delivered.len(), scenario.expected.len());
 
-    it.sql("DELETE FROM pgoutbox.receipts").await;
-    let audit = json_of(&it.current(), "audit", &[]);
-    assert_eq!(audit["unaccounted"].as_array().unwrap().len(), it.expected.len(), "{audit}");
+    // No row has become exempt: without the receipts, the audit reports every one.
+    scenario.sql("DELETE FROM pgoutbox.receipts").await;
+    let audit = json_of(&scenario.current(), "audit", &[]);
+    assert_eq!(audit["unaccounted"].as_array().unwrap().len(), scenario.expected.len(), "{audit}");
 }
 
-async fn horizons(it: &Scenario) -> Vec<Value> {
-    serde_json::from_str(&it.database.sql().value(HORIZONS).await.unwrap()).unwrap()
+async fn horizons(scenario: &Scenario) -> Vec<Value> {
+    serde_json::from_str(&scenario.database.sql().value(HORIZONS).await.unwrap()).unwrap()
 }

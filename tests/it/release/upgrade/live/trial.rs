@@ -1,11 +1,15 @@
-//! Pipelines that 0.6.0 started with `run --url`, and so without a configuration file.
+//! Tests that a trial which version 0.6.0 started with `run --url` misses no event across upgrades and rollbacks.
+//!
+//! The binaries run in turn. Each odd-numbered event is inserted while a relay runs, and each even-numbered one while
+//! none does, so four runs deliver the events 1 to 7.
 
 use crate::release::upgrade::release::Release;
 use crate::support::{Database, Reader, Relay, Server, Topics, first_texts, kafka_brokers};
 
 const VERSION_0_6_0: Release = Release("3f6b1437");
 
-/// The last two tables are polled by `xid` and by a status column.
+/// Each case has the options of `run`, in which `NAME` stands for the database name, and the columns to add to the
+/// outbox. The first streams the WAL, the second polls by `xid`, and the third polls by a status column.
 const CASES: [(&str, &str); 3] = [
     ("--slot NAME", "seq bigserial"),
     ("--poll", "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()"),
@@ -53,7 +57,7 @@ async fn kafka_pipelines_continue_without_a_gap() {
     }
 }
 
-/// The release, an upgrade, a rollback and a second upgrade.
+/// Returns the binary for each of the four runs: the release, an upgrade, a rollback and a second upgrade.
 fn programs() -> [String; 4] {
     let released = VERSION_0_6_0.binary().display().to_string();
     [released.clone(), "pgoutbox".to_owned(), released, "pgoutbox".to_owned()]
@@ -63,6 +67,7 @@ fn payloads_through(last: u32) -> Vec<String> {
     (1..=last).map(|n| format!(r#"{{"n": {n}}}"#)).collect()
 }
 
+/// The database of a trial, and the `run` options that select how its outbox is read.
 struct Pipeline {
     database: Database,
     options: String,
@@ -76,15 +81,17 @@ impl Pipeline {
         Self { options: options.replace("NAME", database.name()), database }
     }
 
-    async fn start(&self, program: &str, broker: &str) -> Relay {
+    /// Starts `program`, and waits until it reads the outbox. With empty `sink_options`, it prints the events.
+    async fn start(&self, program: &str, sink_options: &str) -> Relay {
         let url = self.database.admin_url();
         let mut process =
-            Relay::typed(&format!("{program} run --url {url} {} {broker}", self.options));
+            Relay::typed(&format!("{program} run --url {url} {} {sink_options}", self.options));
         let line = process.wait_for_log(&["reading  public.outbox"]).await;
         assert!(line.contains("by polling") || line.contains("persistent slot"), "{line}");
         process
     }
 
+    /// Inserts event `n`. The database name is its aggregate type, which gives each test its own Kafka topic.
     async fn insert(&self, n: u32) {
         self.database.insert(self.database.name(), "a", n).await;
     }
