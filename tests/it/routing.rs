@@ -1,4 +1,4 @@
-//! Routes, message formats and parity with Debezium.
+//! Tests how rows become messages: routes, message formats, schemas, trace propagation and parity with Debezium.
 
 pub(crate) mod events;
 pub(crate) mod schema;

@@ -1,4 +1,4 @@
-//! Avro with a real registry and Kafka. The test in `real_registry.rs` runs these scenarios.
+//! Tests Avro encoding with a real schema registry and Kafka. The test in `real_registry.rs` runs these scenarios.
 
 use serde_json::{Value, json};
 
@@ -13,10 +13,12 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     registry: &PrivateRegistry,
 ) {
     let topics = Topics::new(&kafka_brokers(), "avro");
+    // An order has a long `n` and an optional `total`. The total is a `Money`: a 4-byte decimal with two fraction digits.
     registry.register("money", "AVRO", include_str!("../../schemas/money.avsc")).await;
     let order = json!({"schemaType": "AVRO", "schema": include_str!("../../schemas/order.avsc"), "references": [{"name": "shop.Money", "subject": "money", "version": 1}]});
     let value_id = registry.register_with(&topics.name("order-value"), order).await;
     let key_id = registry.register("key", "AVRO", r#"{"type": "string"}"#).await;
+
     let database = Database::create(server, "avro").await;
     database.create_outbox().await;
     let avro = json!({"registry": PrivateRegistry::url(registry.port()), "key": {"subject": "key", "version": 1}, "value": {}});
@@ -25,13 +27,15 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
         .with("routes.0.refused", "drop")
         .with_short_waits();
     Relay::init(&settings, &database.admin_url());
+
+    // `tail` shows the payload as a consumer would decode it.
     database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'k', 'x', '{"n": 1, "total": 2.5}')"#).await;
     let decoded = json!({"n": 1, "total": "2.50"});
-    let json_of = |command, arguments: &[&str]| -> Value {
+    let json_output = |command, arguments: &[&str]| -> Value {
         serde_json::from_slice(&Relay::command(&settings, command, arguments).stdout).unwrap()
     };
     assert_eq!(
-        json_of("tail", &["--unconfirmed", "-n", "1", "--json"])["decoded_payload"],
+        json_output("tail", &["--unconfirmed", "-n", "1", "--json"])["decoded_payload"],
         decoded
     );
 
@@ -41,29 +45,39 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     database.wait_parked([2]).await;
     let string_id =
         registry.register(&topics.name("payment-value"), "AVRO", r#"["null", "string"]"#).await;
-    // The relay finds the new subject and retries the parked event by itself.
+    // The relay finds the new subject and retries the parked event automatically.
     let mut records = Reader::new(&topics).read_count(2).to_vec();
     records.sort_by_key(|it| it.topic.clone());
+
+    // Confluent's wire format is a zero byte, the schema ID and the data. Avro's zigzag encoding doubles each integer.
     let framed = |id: u32, data: &[u8]| Some([&[0], &id.to_be_bytes()[..], data].concat());
+    // The key is a string of length 1.
     assert_eq!(records[0].key, framed(key_id, b"\x02k"));
+    // The order is `n` = 1, union branch 1, and 250 hundredths.
     assert_eq!(records[0].value, framed(value_id, &[2, 2, 0, 0, 0, 250]));
+    // The payment is union branch 1, and a string of length 8.
     assert_eq!(records[1].value, framed(string_id, b"\x02\x10{\"n\": 2}"));
+
     database.wait_parked([]).await;
     Relay::follow(&settings, "pgoutbox wait");
     let (is_complete, report) = verify(&settings, &[]);
     assert!(is_complete, "{report}");
 
-    let native = format!("http://127.0.0.1:{}/apis/registry/v2", registry.port());
-    let passed = check(&settings.clone().with("routes.0.avro.registry", native)).await.of("ok");
+    // `check` also accepts the URL of the registry's native Apicurio API.
+    let native_api_url = format!("http://127.0.0.1:{}/apis/registry/v2", registry.port());
+    let passed =
+        check(&settings.clone().with("routes.0.avro.registry", native_api_url)).await.of("ok");
     assert!(passed.iter().any(|it| it.contains("2 recent rows passed")), "{passed:?}");
+
+    // `check` reports a local schema file that differs from the registered schema.
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas/money.avsc");
     check(&settings.clone().with("routes.0.avro.key.file", file))
         .await
         .fix("error", &["differs from the schema of subject `key`"]);
 
-    // The record's own version applies, not the latest.
+    // `trace` decodes a record with the schema version that encoded it, not with the latest.
     registry.register(&topics.name("order-value"), "AVRO", r#"{"type": "long"}"#).await;
-    let traced = json_of("trace", &[records[0].header("id").unwrap(), "--record", "--json"]);
+    let traced = json_output("trace", &[records[0].header("id").unwrap(), "--record", "--json"]);
     let record = &traced["events"][0]["record"];
     assert_eq!((&record["decoded_key"], &record["decoded_value"]), (&json!("k"), &decoded));
 }
@@ -73,10 +87,10 @@ pub(super) async fn a_new_version_reaches_a_standby_and_resends(
     registry: &PrivateRegistry,
 ) {
     let topics = Topics::new(&kafka_brokers(), "avro");
-    let record = |field| {
+    let schema_with_field = |field| {
         json!({"type": "record", "name": "R", "fields": [{"name": field, "type": "int", "default": 0}]}).to_string()
     };
-    let old_id = registry.register("standby", "AVRO", &record("n")).await;
+    let old_id = registry.register("standby", "AVRO", &schema_with_field("n")).await;
     let database = Database::create(server, "avro").await;
     database.create_outbox().await;
     let avro =
@@ -89,14 +103,17 @@ pub(super) async fn a_new_version_reaches_a_standby_and_resends(
     database.insert("order", "k", 1).await;
     Relay::follow(&settings, "pgoutbox wait");
 
-    let new_id = registry.register("standby", "AVRO", &record("m")).await;
+    // The standby loads a new version, and uses it after the takeover.
+    let new_id = registry.register("standby", "AVRO", &schema_with_field("m")).await;
     standby.wait_for_log(&["configuration reloaded"]).await;
     active.terminate().await;
     database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'k', 'x', '{"m": 2}')"#).await;
     Relay::follow(&settings, "pgoutbox wait");
     let records = Reader::new(&topics).read_count(2).to_vec();
+    // Bytes 1 to 4 of a value are its schema ID.
     assert_eq!(records[1].value.as_ref().unwrap()[1..5], new_id.to_be_bytes());
 
+    // After a restart, a resend produces the same two values, although they need different versions.
     standby.terminate().await;
     let _relay = Relay::streaming(&settings).await;
     tokio::task::block_in_place(|| Relay::follow(&settings, "pgoutbox resend --key k"));
@@ -104,14 +121,15 @@ pub(super) async fn a_new_version_reaches_a_standby_and_resends(
         Vec::from_iter(Reader::new(&topics).read_count(4).iter().map(|it| it.value.clone()));
     assert_eq!(values[..2], values[2..]);
 
-    // A local file keeps selecting its own version.
+    // A local schema file selects the registered version that equals it, even if there is a newer one.
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, record("n")).unwrap();
+    std::fs::write(&file, schema_with_field("n")).unwrap();
     let pinned =
         settings.with("routes.0.avro.value.file", json!(file.path())).with_free_http_port();
     let passed = check(&pinned).await.of("ok");
     assert!(passed.iter().any(|it| it.ends_with(&format!("has schema ID {old_id}"))), "{passed:?}");
 
+    // If the records have a schema ID other than the configured one, `verify` names the setting that selects a version.
     let other_id = json!({"value": {"file": file.path(), "id": 999}});
     let (_, report) = verify(&pinned.with("routes.0.avro", other_id), &["--migration"]);
     assert!(report.to_string().contains("routes[0].avro.value.version"), "{report}");

@@ -1,4 +1,5 @@
-//! From a row to a record: types, nulls, and where an event goes.
+//! Tests how a row becomes a record: its column types, its nulls and its destination. This file has the fixture that
+//! the submodules share.
 
 mod idle_topics;
 mod members;
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, kafka_brokers};
 
-/// A relay over tables of a test's own.
+/// A running relay that delivers from a test's own tables to Kafka.
 struct Scene {
     relay: Relay,
     settings: Settings,
@@ -20,23 +21,23 @@ struct Scene {
 }
 
 impl Scene {
-    /// Creates `tables` (statements), publishes all of them, and starts a relay with `change`d
-    /// settings.
+    /// Runs the SQL `create_tables`, publishes all tables, and starts a relay. `configure` adapts its default settings.
     async fn start(
         server: Server,
-        tables: &str,
-        change: impl FnOnce(Settings, &Topics) -> Settings,
+        create_tables: &str,
+        configure: impl FnOnce(Settings, &Topics) -> Settings,
     ) -> Self {
         let database = Database::create(server, "events").await;
         let publish = format!("CREATE PUBLICATION {} FOR ALL TABLES", database.name());
-        database.sql().run(&format!("{tables}; {publish} WITH (publish = 'insert')")).await;
+        database.sql().run(&format!("{create_tables}; {publish} WITH (publish = 'insert')")).await;
         let topics = Topics::new(&kafka_brokers(), "events");
-        let settings = change(Settings::new(&database, &topics), &topics);
+        let settings = configure(Settings::new(&database, &topics), &topics);
         Relay::init(&settings, &database.admin_url());
         Self { relay: Relay::streaming(&settings).await, settings, topics, database }
     }
 
-    /// Runs an insert and reads as many records as that gives, one partition each.
+    /// Runs the SQL `insert`, and asserts that the topics then receive exactly `count` records in total. Returns them
+    /// sorted by topic and event ID.
     async fn records(&self, insert: &str, count: usize) -> Vec<Record> {
         self.database.sql().run(insert).await;
         let mut reader = Reader::new(&self.topics);
@@ -48,13 +49,13 @@ impl Scene {
         records
     }
 
-    /// The topic's name without the test's prefix.
+    /// Returns the name of the record's topic without the test's prefix.
     fn word<'a>(&self, record: &'a Record) -> &'a str {
         record.topic.strip_prefix(self.topics.prefix()).unwrap()
     }
 }
 
-/// A configured table with nothing but its name.
+/// Returns an entry of `source.postgres.tables` that has only the table's name.
 fn table(name: &str) -> Value {
     json!({"table": format!("public.{name}")})
 }

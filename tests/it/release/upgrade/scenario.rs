@@ -1,4 +1,6 @@
-//! Numbered events that a released binary and the current one deliver to standard output in turn.
+//! Provides [`Scenario`], the fixture of the live upgrade tests. A test writes numbered events, and runs a released
+//! binary and the current one in turn, both delivering to standard output. The scenario collects their output, and
+//! checks it for missing, reordered and duplicate events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -22,9 +24,9 @@ pub(super) struct Scenario {
     pub(super) database: Database,
     pub(super) release: Release,
     settings: Settings,
-    /// The ordering key of each event that must arrive.
+    /// Maps the number of each event that must be delivered to its ordering key.
     pub(super) expected: BTreeMap<u32, String>,
-    /// The output of the relays that have ended.
+    /// The numbers of the events that the stopped relays have printed, in order and including duplicates.
     pub(super) delivered: Vec<u32>,
 }
 
@@ -45,21 +47,24 @@ impl Scenario {
         self.settings = self.current().with("source.postgres.tables", tables);
     }
 
+    /// Returns the settings that run the current binary. Each call picks a new HTTP port, so that relays can overlap.
     pub(super) fn current(&self) -> Settings {
         self.settings.clone().with_free_http_port()
     }
 
+    /// Returns the settings that run the released binary.
     pub(super) fn released(&self) -> Settings {
         let mut settings = self.current();
         settings.program = self.release.binary();
         settings
     }
 
+    /// Runs `pgoutbox init` as the administrator, with the binary of `settings`.
     pub(super) fn init(&self, settings: &Settings, arguments: &[&str]) {
         succeed(settings, "init", &[&["--url", &self.database.admin_url()], arguments].concat());
     }
 
-    /// Runs SQL in which `$name` is the role, the slot and the publication.
+    /// Runs `sql`, after replacing `$name` with the name that the relay's role, slot and publication share.
     pub(super) async fn sql(&self, sql: &str) {
         self.database.sql().run(&sql.replace("$name", self.database.name())).await;
     }
@@ -69,53 +74,75 @@ impl Scenario {
             .await;
     }
 
-    pub(super) async fn write(&mut self, table: &str, kind: &str, numbers: RangeInclusive<u32>) {
+    /// Inserts one event for each of `numbers`, spread over three keys, and adds them to the expected events.
+    pub(super) async fn write(
+        &mut self,
+        table: &str,
+        event_type: &str,
+        numbers: RangeInclusive<u32>,
+    ) {
         let first = numbers.start();
         let last = numbers.end();
         self.sql(&format!(
             "INSERT INTO app.{table} (id, aggregate_type, aggregate_id, type, payload)
-             SELECT n, 'order', '{table}' || n % 3, '{kind}', '{{}}' FROM generate_series({first}, {last}) n"
+             SELECT n, 'order', '{table}' || n % 3, '{event_type}', '{{}}' FROM generate_series({first}, {last}) n"
         ))
         .await;
         self.expected.extend(numbers.map(|n| (n, format!("{table}{}", n % 3))));
     }
 
+    /// Waits until every expected event has been printed, by `relay` or by an earlier one.
     pub(super) async fn wait_delivered(&self, relay: &mut Relay) {
         loop {
             let printed = numbers(relay);
             let seen: BTreeSet<_> = self.delivered.iter().chain(&printed).collect();
-            match self.expected.keys().filter(|n| !seen.contains(n)).count() {
-                0 => return,
-                missing => relay.wait_printed(printed.len() + missing).await,
-            };
+            let missing = self.expected.keys().filter(|n| !seen.contains(n)).count();
+            if missing == 0 {
+                return;
+            }
+            // Some of the next events may be duplicates, so count again afterwards.
+            relay.wait_printed(printed.len() + missing).await;
         }
     }
 
+    /// Stops `relay` with `signal`, such as `TERM`, and records the events that it has printed.
     pub(super) async fn stop(&mut self, mut relay: Relay, signal: &str) {
         relay.signal(signal);
         relay.wait_exit().await;
+        // This waits until all of the process's output has been collected.
         relay.whole_log();
         self.delivered.extend(numbers(&relay));
     }
 
-    /// Waits for every event and for the end of all backfills, and checks order and duplicates.
+    /// Waits for every event and for the end of all backfills, stops `relay`, and checks the order and the duplicates.
     pub(super) async fn finish(&mut self, mut relay: Relay, max_duplicates: usize) {
         self.wait_delivered(&mut relay).await;
+        // New events must arrive too. Write one for each key, numbered above those of every test.
         self.write("outbox", "live", 100_000..=100_002).await;
         self.wait_delivered(&mut relay).await;
+
+        // Wait until no table is pinned. The tables' progress is stored in the `resend` column, which `to_jsonb` lets the
+        // query read even from an old schema that lacks it.
         self.wait_for(
             "SELECT bool_and(NOT resend @? '$.tables.*.pin ? (@.type() == \"object\")') IS NOT FALSE
              FROM (SELECT to_jsonb(relay) -> 'resend' AS resend FROM pgoutbox.relay) AS state",
         )
         .await;
         self.stop(relay, "TERM").await;
+
+        // The first deliveries of each key's events must be in ascending order.
         let mut seen = BTreeSet::new();
-        let mut newest = BTreeMap::new();
-        for n in self.delivered.iter().filter(|n| seen.insert(**n)) {
+        let mut newest_by_key = BTreeMap::new();
+        for n in &self.delivered {
+            let is_first_delivery = seen.insert(*n);
+            if !is_first_delivery {
+                continue;
+            }
             assert!(self.expected.contains_key(n), "event {n} was excluded");
-            let previous = newest.insert(&self.expected[n], n);
-            assert!(previous < Some(n), "event {previous:?} overtook {n}");
+            let previous = newest_by_key.insert(&self.expected[n], n);
+            assert!(previous.is_none_or(|earlier| earlier < n), "event {previous:?} overtook {n}");
         }
+
         let duplicates = self.delivered.len() - seen.len();
         eprintln!("{duplicates} duplicates among {} events", seen.len());
         assert!(duplicates <= max_duplicates);

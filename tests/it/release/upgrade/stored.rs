@@ -1,4 +1,7 @@
-//! Upgrades from the recorded schema and state of each release.
+//! Tests upgrades from the recorded schema and state of each release, without running the released binaries.
+//!
+//! In a recorded state, the release has delivered the *seeded* orders and shipments. If it has those features, it has
+//! also parked the seeded payments, and was stopped in the middle of resending the shipments.
 
 use serde_json::Value;
 
@@ -27,7 +30,7 @@ async fn polling_relays_resume_from_released_state(server: Server) {
     }
 }
 
-/// Replays what the first release does to the database after a rollback. `live` runs the real binary.
+/// Imitates with SQL what the first release does to the database after a rollback. The `live` tests run the real binary.
 async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     let deployment = Deployment::new(server, Release::FIRST, Mode::Wal).await;
     let database = &deployment.database;
@@ -35,10 +38,12 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     database.sql().run("ALTER TABLE outbox ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
     deployment.migrate();
     let relay = deployment.start_current().await;
+    // Wait until the relay has stored its progress.
     deployment.wait_for("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
     stop(relay).await;
 
-    // The relay cannot tell whether the slot's other consumer delivered these events.
+    // The first release advances the slot and updates the relay's row, but stores no progress. The current binary cannot
+    // tell whether these events were delivered, so it must backfill them.
     let mut history = Deployment::workload(5).run(database).await;
     advance_slot(database).await;
     database.sql().run("UPDATE pgoutbox.relay SET timeline = 1, updated_at = now() WHERE slot = current_database()").await;
@@ -55,6 +60,7 @@ async fn a_newer_state_format_is_refused(server: Server) {
         let settings = &deployment.current;
         fixture::load(&deployment).await;
         deployment.migrate();
+        // The current binary knows the state formats up to version 2.
         database.sql().run("UPDATE pgoutbox.relay SET format = 3").await;
         let state = async || {
             (database.sql().rows("TABLE pgoutbox.relay").await, database.confirmed().await)
@@ -68,6 +74,7 @@ async fn a_newer_state_format_is_refused(server: Server) {
     }
 }
 
+/// Advances the slot to the current end of the WAL, as soon as no walsender uses it.
 async fn advance_slot(database: &Database) {
     let end = database.wal_end().await;
     let advance = format!(
@@ -80,16 +87,17 @@ async fn advance_slot(database: &Database) {
     .await;
 }
 
+/// Loads the recorded state of `release`, and checks that the current binary resumes before and after the migration.
 async fn resume(server: Server, release: Release, mode: Mode) {
     let deployment = Deployment::new(server, release, mode).await;
     let mut deployment = deployment.with_leftovers(Leftovers::accepting().await);
-    // The recorded receipts date from yesterday.
+    // The recorded receipts date from yesterday, and must not expire during the test.
     deployment.current = deployment.current.with("source.postgres.receipt_retention", "7d");
     let resent_before = fixture::load(&deployment).await;
-    let write = async || Deployment::workload(5).run(&deployment.database).await;
+    let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
     // Only the binary is replaced. Events that the release delivered are not in the history and must not arrive.
-    let mut history = write().await;
+    let mut history = write_events().await;
     let relay = deployment.start_current().await;
     deployment.wait_for_orders(&history);
     deployment.drain().await;
@@ -103,18 +111,24 @@ async fn resume(server: Server, release: Release, mode: Mode) {
         leftovers.assert_finished(&deployment.current).await;
     }
 
+    // Migrate the schema while the relay runs. Only the first release's schema has caused a warning to run `init`.
     deployment.migrate();
-    history.merge(write().await);
+    history.merge(write_events().await);
     deployment.wait_for_orders(&history);
     let warnings = stop_with_init_warnings(relay).await;
-    assert_eq!(warnings.len(), usize::from(release == Release::FIRST), "{warnings:#?}");
+    let expected_warnings = match release {
+        Release::FIRST => 1,
+        _ => 0,
+    };
+    assert_eq!(warnings.len(), expected_warnings, "{warnings:#?}");
 
-    history.merge(write().await);
+    // Restart on the migrated schema.
+    history.merge(write_events().await);
     let relay = deployment.start_current().await;
     deployment.assert_delivered(&history);
-    assert_eq!(stop_with_init_warnings(relay).await, [""; 0]);
+    assert_eq!(stop_with_init_warnings(relay).await, Vec::<String>::new());
     if release.has_receipts() {
-        // Only the release has delivered this order.
+        // This is the first seeded order, whose ID follows those of the shipments. Its only receipt is from the release.
         let order = format!("00000000-0000-0000-0000-{:012}", SHIPMENTS + 1);
         assert_eq!(traced_state(&deployment.current, &order), "delivered");
         succeed(&deployment.current, "audit", &[]);

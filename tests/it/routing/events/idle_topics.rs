@@ -1,4 +1,5 @@
-//! Checks where events go after their Kafka topics were retired.
+//! Tests where events go after their Kafka topics were retired. The sink *retires* an idle topic by no longer
+//! monitoring it, and looks up its partitions again when the next event arrives.
 
 use std::time::Duration;
 
@@ -9,44 +10,48 @@ use crate::support::{Reader, Server, Settings, Topics, wait_until};
 
 on_postgres!(retired_topics_deliver_once_and_in_order_although_one_has_grown);
 
-/// This is enough for the sink to look the topics up in a single request.
+/// With this many topics, the sink fetches their metadata in a single request.
 const TOPIC_COUNT: usize = 20;
+/// How long the test stays idle. With its settings, the sink retires idle topics every second.
 const TIME_TO_RETIRE: Duration = Duration::from_secs(3);
 const OUTBOX: &str = "CREATE TABLE outbox (id serial PRIMARY KEY, aggregate_type text,
     aggregate_id text, event_type text, payload text)";
 
 async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server: Server) {
-    let scene = Scene::start(server, OUTBOX, retire_without_refreshing).await;
+    let fixture = Scene::start(server, OUTBOX, retire_without_refreshing).await;
     for number in 1..=TOPIC_COUNT {
-        scene.topics.create(&format!("t{number}"), 1, 1, &[]).await;
+        fixture.topics.create(&format!("t{number}"), 1, 1, &[]).await;
     }
-    scene.records(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
-    scene.topics.grow("t1", 4).await;
-    wait_until("the new partitions", async || (scene.topics.partitions("t1") == 4).then_some(()))
+    fixture.records(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
+
+    // Add partitions to one topic, and let the sink retire all of them.
+    fixture.topics.grow("t1", 4).await;
+    wait_until("the new partitions", async || (fixture.topics.partitions("t1") == 4).then_some(()))
         .await;
-    scene.database.wait_confirmed(scene.database.wal_end().await).await;
+    fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
     tokio::time::sleep(TIME_TO_RETIRE).await;
 
-    scene.database.sql().run(&insert_into_each_topic(1, 4)).await;
-    let mut reader = Reader::new(&scene.topics);
+    fixture.database.sql().run(&insert_into_each_topic(1, 4)).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_count(5 * TOPIC_COUNT);
     let records = reader.read_to_end();
     let payloads = |topic: &str, partition: i32| {
         let mut payloads = Vec::new();
         for record in records {
-            if scene.word(record) == topic && record.partition == partition {
+            if fixture.word(record) == topic && record.partition == partition {
                 payloads.push(record.text().to_owned());
             }
         }
         payloads
     };
 
+    // With four partitions, the key hashes to partition 2.
     assert_eq!(payloads("t1", 0), ["0"]);
     assert_eq!(payloads("t1", 2), ["1", "2", "3", "4"], "the key has moved");
     for number in 2..=TOPIC_COUNT {
         assert_eq!(payloads(&format!("t{number}"), 0), ["0", "1", "2", "3", "4"]);
     }
-    assert!(!scene.relay.log().contains("replacing the producer"));
+    assert!(!fixture.relay.log().contains("replacing the producer"));
 }
 
 /// With these settings, only the reactivation of a retired topic can reveal its new partitions.

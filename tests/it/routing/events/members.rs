@@ -1,4 +1,4 @@
-//! Events without a key, and members of a JSON column.
+//! Tests events that have no key, and routes that take the payload and a header from members of a JSON column.
 
 use serde_json::json;
 
@@ -9,7 +9,7 @@ on_postgres!(a_table_without_an_aggregate_sends_a_member_without_a_key);
 
 async fn a_table_without_an_aggregate_sends_a_member_without_a_key(server: Server) {
     let tables = "CREATE TABLE notices (id int PRIMARY KEY, content text)";
-    let scene = Scene::start(server, tables, |settings, topics| {
+    let fixture = Scene::start(server, tables, |settings, topics| {
         let columns = json!({"payload": "content", "aggregate_id": null});
         let route = json!({
             "topic": topics.name("notices"),
@@ -24,12 +24,14 @@ async fn a_table_without_an_aggregate_sends_a_member_without_a_key(server: Serve
             .with("routes", json!([route]))
     })
     .await;
-    scene.topics.create("notices", 1, 1, &[]).await;
+    fixture.topics.create("notices", 1, 1, &[]).await;
+
     let insert = r#"INSERT INTO notices VALUES (1, 'not JSON'), (2, '{"meta": {"kind": "a"}, "body": {"n": 1.10}}')"#;
-    let records = scene.records(insert, 1).await;
+    let records = fixture.records(insert, 1).await;
     assert_eq!(records[0].key, None);
     assert_eq!(records[0].value.as_deref(), Some(&br#"{"n": 1.10}"#[..]));
     assert_eq!(records[0].header("kind"), Some("a"));
-    let mut relay = scene.relay;
+
+    let mut relay = fixture.relay;
     relay.wait_status("the invalid row to be parked", |it| it["parked"]["events"] == 1).await;
 }

@@ -1,4 +1,5 @@
-//! Payloads that must stay whole wherever a route puts them, and what else a route gives a message.
+//! Tests that a payload arrives unchanged wherever a route puts it in a message, and that a route can set a message's
+//! partition, timestamp and CloudEvents attributes.
 
 use std::collections::HashMap;
 
@@ -19,57 +20,61 @@ on_postgres!(
 
 on_each_rabbitmq!(a09_a30_payloads_are_whole_wherever_rabbitmq_has_them);
 
-/// Where a route puts the payload; the event's type says it.
+/// The ways in which a route can embed the payload: as the whole value, as a member of a JSON object, as a string in
+/// such an object, in a header, or in a structured CloudEvent. An event's type names its placement, and selects the route.
 const PLACES: [&str; 5] = ["plain", "member", "string", "header", "cloud"];
 
-/// A type, a payload, and what PostgreSQL prints of it.
+/// Returns each test payload as its column type, the text that is inserted, and the text that PostgreSQL outputs.
 fn payloads() -> Vec<(&'static str, String, String)> {
-    let deep = format!("{}1{}", "[".repeat(1000), "]".repeat(1000));
+    let deeply_nested = format!("{}1{}", "[".repeat(1000), "]".repeat(1000));
     let numbers =
         r#"{"n":1234567890123456789,"m":18446744073709551623,"d":1.10,"e":1E400,"n" : 0}"#;
-    let same = [
+    let unchanged = [
         ("json", r#"{"b" : 1}"#),
         ("json", numbers),
         ("json", r#"["\u0000", "\ud800", "😀"]"#),
-        ("json", &deep),
+        ("json", &deeply_nested),
         ("jsonb", r#""s""#),
         ("jsonb", "null"),
         ("text", r#"{"x":1}"#),
         ("text", r#"already "quoted""#),
         ("bytea", r"\x00ff41"),
     ];
-    let same = same.map(|(kind, text)| (kind, text.to_owned(), text.to_owned()));
-    let ordered = ("jsonb", r#"{"b":1, "a":2}"#.to_owned(), r#"{"a": 2, "b": 1}"#.to_owned());
-    same.into_iter().chain([ordered]).collect()
+    let unchanged =
+        unchanged.map(|(column_type, text)| (column_type, text.to_owned(), text.to_owned()));
+    let normalized = ("jsonb", r#"{"b":1, "a":2}"#.to_owned(), r#"{"a": 2, "b": 1}"#.to_owned());
+    unchanged.into_iter().chain([normalized]).collect()
 }
 
-/// Tables, one for each type, and the statement that writes every payload for every place.
+/// Returns the SQL that creates one table per column type, the SQL that inserts every payload for every placement, and
+/// the number of those rows. An event's ID is its placement and the index of its payload, such as `plain-0`.
 fn rows() -> (String, String, usize) {
     let columns = "id text PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text";
-    let tables = ["json", "jsonb", "text", "bytea"]
-        .map(|kind| format!("CREATE TABLE t_{kind} ({columns}, payload {kind}, seconds bigint)"));
+    let tables = ["json", "jsonb", "text", "bytea"].map(|column_type| {
+        format!("CREATE TABLE t_{column_type} ({columns}, payload {column_type}, seconds bigint)")
+    });
     let mut rows = Vec::new();
-    for (number, (kind, payload, _)) in payloads().iter().enumerate() {
-        for place in PLACES.iter().filter(|place| has(place, kind)) {
+    for (number, (column_type, payload, _)) in payloads().iter().enumerate() {
+        for placement in PLACES.iter().filter(|placement| has(placement, column_type)) {
             rows.push(format!(
-                "INSERT INTO t_{kind} VALUES ('{place}-{number}', 'a', 'k', '{place}', $p${payload}$p$)"
+                "INSERT INTO t_{column_type} VALUES ('{placement}-{number}', 'a', 'k', '{placement}', $p${payload}$p$)"
             ));
         }
     }
     (tables.join(";"), rows.join(";"), rows.len())
 }
 
-/// Bytes are no text.
-fn has(place: &str, kind: &str) -> bool {
-    (place, kind) != ("string", "bytea")
+/// Returns whether a column type supports a placement. Only `bytea` has a limit: it cannot be embedded as text.
+fn has(placement: &str, column_type: &str) -> bool {
+    (placement, column_type) != ("string", "bytea")
 }
 
-/// The routes to `target`.
+/// Returns one route for each placement. `target` has the settings that name their common destination.
 fn routes(target: &Value) -> Value {
-    let route = |place: &str, more: Value| {
+    let route = |placement: &str, options: Value| {
         let mut route = target.clone();
-        route["match"] = json!({"event_type": place});
-        route.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        route["match"] = json!({"event_type": placement});
+        route.as_object_mut().unwrap().extend(options.as_object().unwrap().clone());
         route
     };
     json!([
@@ -86,24 +91,29 @@ fn outbox_tables(settings: Settings) -> Settings {
     settings.with("source.postgres.tables", Vec::from(tables))
 }
 
-/// Judges messages by id, each with its value and its header `p`.
-fn judge(found: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
-    for (number, (kind, _, text)) in payloads().into_iter().enumerate() {
+/// Asserts that every payload has arrived unchanged in every placement. `received` maps each event ID to the message's
+/// value and its header `p`.
+fn judge(received: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
+    for (number, (column_type, _, text)) in payloads().into_iter().enumerate() {
         let quoted = serde_json::to_string(&text).unwrap();
-        let (bytes, json, data) = match kind {
+        // Determine the payload as raw bytes and as JSON, and the CloudEvents member that holds it. `AP9B` is Base64.
+        let (bytes, json, data_member) = match column_type {
             "bytea" => (b"\x00\xffA".to_vec(), r#""AP9B""#.to_owned(), "data_base64"),
             "text" => (text.clone().into_bytes(), quoted.clone(), "data"),
             _ => (text.clone().into_bytes(), text.clone(), "data"),
         };
-        for place in PLACES.iter().filter(|place| has(place, kind)) {
-            let (value, header) = &found[&format!("{place}-{number}")];
-            let shown = String::from_utf8_lossy(value);
-            match *place {
-                "plain" => assert_eq!(*value, bytes, "{shown}"),
-                "member" => assert_eq!(shown, format!(r#"{{"p":{json}}}"#)),
-                "string" => assert_eq!(shown, format!(r#"{{"p":{quoted}}}"#)),
-                "header" => assert_eq!(header.as_ref(), Some(&bytes), "{shown}"),
-                _ => assert!(shown.ends_with(&format!(r#","{data}":{json}}}"#)), "{shown}"),
+        for placement in PLACES.iter().filter(|placement| has(placement, column_type)) {
+            let (value, header) = &received[&format!("{placement}-{number}")];
+            let value_text = String::from_utf8_lossy(value);
+            match *placement {
+                "plain" => assert_eq!(*value, bytes, "{value_text}"),
+                "member" => assert_eq!(value_text, format!(r#"{{"p":{json}}}"#)),
+                "string" => assert_eq!(value_text, format!(r#"{{"p":{quoted}}}"#)),
+                "header" => assert_eq!(header.as_ref(), Some(&bytes), "{value_text}"),
+                _ => assert!(
+                    value_text.ends_with(&format!(r#","{data_member}":{json}}}"#)),
+                    "{value_text}"
+                ),
             }
         }
     }
@@ -111,21 +121,21 @@ fn judge(found: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
 
 async fn a09_a30_payloads_are_whole_wherever_kafka_has_them(server: Server) {
     let (tables, insert, count) = rows();
-    let scene = Scene::start(server, &tables, |settings, topics| {
+    let fixture = Scene::start(server, &tables, |settings, topics| {
         let target = json!({"sink": "events", "topic": topics.name("all")});
         outbox_tables(settings).with("routes", routes(&target))
     })
     .await;
-    let records = scene.records(&insert, count).await;
-    let found = records.into_iter().map(|record| {
+    let records = fixture.records(&insert, count).await;
+    let received = records.into_iter().map(|record| {
         let header = record.headers.iter().find(|(name, _)| name == "p");
         let header = header.and_then(|(_, value)| value.clone());
         (record.header("id").unwrap().to_owned(), (record.value.unwrap(), header))
     });
-    judge(&found.collect());
+    judge(&received.collect());
 }
 
-/// Its binary CloudEvents, the time and the tombstone are looked at along the way.
+/// This also checks the content types, a CloudEvent in binary mode, a timestamp from a column, and a tombstone.
 async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "messages");
     rabbit.create_exchange(EXCHANGE, "fanout", json!({}));
@@ -135,6 +145,8 @@ async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVe
     let database = Database::create(version.postgres(), "messages").await;
     let publish = format!("CREATE PUBLICATION {} FOR ALL TABLES", database.name());
     database.sql().run(&format!("{tables}; {publish} WITH (publish = 'insert')")).await;
+
+    // A last route takes the two extra events below, whose type is no placement.
     let mut routes = routes(&json!({"exchange": EXCHANGE}));
     routes.as_array_mut().unwrap().push(json!({
         "exchange": EXCHANGE, "timestamp": {"column": "seconds", "unit": "s"},
@@ -144,12 +156,14 @@ async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVe
     let settings = outbox_tables(Settings::rabbit(&database, &rabbit)).with("routes", routes);
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
+
+    // The event `binary` has the time 2026-11-30 09:05 UTC. The blank payload of `empty` becomes a tombstone.
     let events = "INSERT INTO t_json VALUES ('binary', 'a', 'k', 'Paid', '{}', 1796029500);
                   INSERT INTO t_text VALUES ('empty', 'a', 'k', 'Paid', ' ')";
     database.sql().run(&format!("{insert}; {events}")).await;
     let mut reader = RabbitReader::new(&rabbit, &["all"]).await;
     let messages = reader.read_count(count + 2).await;
-    let found = messages.iter().map(|message| {
+    let received = messages.iter().map(|message| {
         let mut headers = message.headers().into_iter();
         let header = match message.field("p") {
             Some(lapin::types::AMQPValue::ByteArray(bytes)) => Some(bytes.as_slice().to_vec()),
@@ -157,12 +171,12 @@ async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVe
         };
         (message.id().unwrap().to_owned(), (message.body.clone(), header))
     });
-    judge(&found.collect());
+    judge(&received.collect());
 
     let message = |id| messages.iter().find(|message| message.id() == Some(id)).unwrap();
     let content_type = |id| message(id).properties.content_type().as_ref().unwrap().as_str();
-    for (number, (kind, ..)) in payloads().iter().enumerate() {
-        let expected = match *kind {
+    for (number, (column_type, ..)) in payloads().iter().enumerate() {
+        let expected = match *column_type {
             "json" | "jsonb" => "application/json",
             "bytea" => "application/octet-stream",
             _ => "text/plain",
@@ -170,9 +184,10 @@ async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVe
         let id = format!("plain-{number}");
         let plain = messages.iter().find(|message| message.id() == Some(&id)).unwrap();
         let content_type = plain.properties.content_type().as_ref().unwrap().as_str();
-        assert_eq!(content_type, expected, "{kind}");
+        assert_eq!(content_type, expected, "{column_type}");
     }
     assert_eq!(content_type("cloud-0"), "application/cloudevents+json; charset=UTF-8");
+
     assert_eq!(content_type("binary"), "application/json");
     for (name, value) in [
         ("cloudEvents_specversion", "1.0"),
@@ -189,11 +204,13 @@ async fn a09_a30_payloads_are_whole_wherever_rabbitmq_has_them(version: RabbitVe
     assert!(message("empty").body.is_empty() && message("empty").field("pgoutbox-null").is_some());
 }
 
+/// Creates an outbox whose `shard` column holds an event's Kafka partition, and whose `written` column its timestamp.
 const SHARDS: &str = "
     CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text,
       payload text, shard int, written timestamptz)";
 
-/// To the topic of the aggregate type, which nobody asks about before the first event.
+/// Routes each event to the partition in its `shard` column. The topic depends on the aggregate type, so the relay does
+/// not request its metadata before the first event, and a test can create it after the relay has started.
 fn by_shard(settings: Settings, topics: &Topics) -> Settings {
     let route = json!([{
         "sink": "events", "topic": topics.name("${aggregate_type}"), "partition": "shard",
@@ -205,11 +222,13 @@ fn by_shard(settings: Settings, topics: &Topics) -> Settings {
 }
 
 async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
-    let scene = Scene::start(server, SHARDS, by_shard).await;
-    scene.topics.create("shards", 12, 1, &[]).await;
+    let fixture = Scene::start(server, SHARDS, by_shard).await;
+    fixture.topics.create("shards", 12, 1, &[]).await;
     let insert = "INSERT INTO outbox VALUES (1, 'shards', 'ord-1001', 'Paid', 'v', 11, '2026-11-30 09:05:00.5+00'),
                   (2, 'shards', 'ord-1001', 'Paid', '', 3, NULL), (3, 'shards', 'ord-1001', 'Paid', 'v', NULL, NULL)";
-    let records = scene.records(insert, 3).await;
+    let records = fixture.records(insert, 3).await;
+
+    // Row 3 names no partition, and its key hashes to 6. Row 2 has no time, and gets that of its commit.
     let partitions: Vec<i32> = records.iter().map(|record| record.partition).collect();
     assert_eq!(partitions, [11, 3, 6], "without one, the key's");
     assert_eq!(records[0].timestamp, Some(1_796_029_500_500));
@@ -230,25 +249,28 @@ async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
 
 async fn a_partition_that_the_topic_lacks_halts_until_it_is_there(server: Server) {
     let halting = |settings, topics: &Topics| by_shard(settings, topics).halting();
-    let mut scene = Scene::start(server, SHARDS, halting).await;
-    scene.topics.create("shards", 2, 1, &[]).await;
+    let mut fixture = Scene::start(server, SHARDS, halting).await;
+    fixture.topics.create("shards", 2, 1, &[]).await;
+
+    // The topic has two partitions, but events 1 and 2 name partition 5.
     let insert = "INSERT INTO outbox VALUES (1, 'shards', 'k', 'Paid', 'v', 5, NULL), (2, 'shards', 'k', 'Paid', 'v', 5, NULL),
                   (3, 'shards', 'other', 'Paid', 'v', 1, NULL)";
-    scene.database.sql().run(insert).await;
-    scene.relay.wait_state("halted").await;
-    let (_, reason) = scene.relay.get("/readyz").await.unwrap();
+    fixture.database.sql().run(insert).await;
+    fixture.relay.wait_state("halted").await;
+    let (_, reason) = fixture.relay.get("/readyz").await.unwrap();
     assert!(reason.contains("partition 5") && reason.contains("--partitions 6"), "{reason}");
-    let mut reader = Reader::new(&scene.topics);
+    let mut reader = Reader::new(&fixture.topics);
     assert_eq!(reader.read_count(1)[0].header("id"), Some("3"), "other keys go on");
-    scene.topics.grow("shards", 6).await;
-    scene.relay.wait_state("streaming").await;
-    let line = scene.relay.wait_for_log(&["PgoutboxPartitionsChanged", "alert firing"]).await;
-    assert!(line.contains(&scene.topics.name("shards")), "{line}");
+
+    fixture.topics.grow("shards", 6).await;
+    fixture.relay.wait_state("streaming").await;
+    let line = fixture.relay.wait_for_log(&["PgoutboxPartitionsChanged", "alert firing"]).await;
+    assert!(line.contains(&fixture.topics.name("shards")), "{line}");
     wait_until("all are there", async || {
         let records = reader.read_to_end();
-        let ids: Vec<_> = records.iter().filter(|record| record.partition == 5).collect();
-        let ids: Vec<_> = ids.iter().map(|record| record.header("id").unwrap()).collect();
-        (ids.starts_with(&["1", "2"])).then_some(())
+        let in_partition = records.iter().filter(|record| record.partition == 5);
+        let ids: Vec<_> = in_partition.map(|record| record.header("id").unwrap()).collect();
+        ids.starts_with(&["1", "2"]).then_some(())
     })
     .await;
 }

@@ -1,4 +1,4 @@
-//! Where an event goes, and what goes with it.
+//! Tests how routes choose an event's topic, key and headers, and what happens to an event that matches no route.
 
 use serde_json::json;
 
@@ -17,8 +17,8 @@ const TABLE: &str = "
       event_type text, payload text, tenant text, region text)";
 
 async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server) {
-    let change = |settings: Settings, topics: &Topics| {
-        let topic = |word| topics.name(word);
+    let configure = |settings: Settings, topics: &Topics| {
+        let topic = |suffix| topics.name(suffix);
         let routes = json!([
             {"match": {"aggregate_type": "payment", "region": ["eu", "ch"]}, "sink": "events",
              "topic": topic("payments-eu"), "key": "${tenant}",
@@ -30,21 +30,22 @@ async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server
         ]);
         settings.with("routes", routes)
     };
-    let scene = Scene::start(server, TABLE, change).await;
+    let fixture = Scene::start(server, TABLE, configure).await;
+
     let insert = "INSERT INTO outbox VALUES
         (1, 'payment', 'k', 'paid', 'v', 'acme', 'eu'), (2, 'payment', 'k', 'paid', 'v', NULL, 'ch'),
         (3, 'payment', 'k', 'order_paid', 'v', 't', 'us'), (4, 'x', 'k', 'order_made', 'v', 't', 'eu'),
         (5, 'x', 'k', 'reorder_made', 'v', 't', 'eu'), (6, 'payment', 'k', 'paid', 'v', 't', NULL)";
-    let records = scene.records(insert, 6).await;
-    let placed: Vec<_> = records
+    let records = fixture.records(insert, 6).await;
+    let topics_ids_and_keys: Vec<_> = records
         .iter()
         .map(|record| {
             let key = record.key.as_deref().map(|key| std::str::from_utf8(key).unwrap());
-            (scene.word(record), record.header("id").unwrap(), key)
+            (fixture.word(record), record.header("id").unwrap(), key)
         })
         .collect();
     assert_eq!(
-        placed,
+        topics_ids_and_keys,
         [
             ("eu.orders", "4", Some("k")),
             ("payments-eu", "1", Some("acme")),
@@ -54,6 +55,7 @@ async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server
             ("us.orders", "3", Some("k")),
         ]
     );
+
     let [paid, without_tenant] = [&records[1], &records[2]];
     for (name, value) in [
         ("id", Some("1")),
@@ -68,10 +70,11 @@ async fn the_first_route_that_matches_gives_topic_key_and_headers(server: Server
     assert!(paid.header("lsn").unwrap().contains('/'));
     let tenant = without_tenant.headers.iter().find(|(name, _)| name == "tenant").unwrap();
     assert_eq!(tenant.1, None, "a NULL column is a null header");
+    // A route that sets no headers gives a record only `id` and `eventType`.
     assert_eq!(records[3].headers.len(), 2, "{:?}", records[3]);
 }
 
-/// Only orders have a route.
+/// Configures a single route, which matches only orders.
 fn orders_only(settings: Settings, topics: &Topics) -> Settings {
     let topic = topics.name("order");
     let route = json!({"match": {"aggregate_type": "order"}, "sink": "events", "topic": topic});
@@ -83,38 +86,43 @@ const INSERT: &str = "INSERT INTO outbox VALUES (1, 'order', 'k', 'e', 'v'),
 
 async fn what_no_route_matches_halts(server: Server) {
     let halting = |settings, topics: &Topics| orders_only(settings, topics).halting();
-    let mut scene = Scene::start(server, TABLE, halting).await;
-    scene.database.create_witness().await;
-    scene.database.sql().run(INSERT).await;
-    scene.relay.wait_state("halted").await;
-    let (_, reason) = scene.relay.get("/readyz").await.unwrap();
+    let mut fixture = Scene::start(server, TABLE, halting).await;
+    // A second slot, the witness, tells the test where each transaction ends.
+    fixture.database.create_witness().await;
+    fixture.database.sql().run(INSERT).await;
+    fixture.relay.wait_state("halted").await;
+    let (_, reason) = fixture.relay.get("/readyz").await.unwrap();
     assert!(reason.contains("`2`") && reason.contains("route"), "{reason}");
-    let end = scene.database.commit_ends().await[0];
-    scene
+
+    // The transaction must stay unconfirmed through the relay's next two status updates.
+    let commit_end = fixture.database.commit_ends().await[0];
+    fixture
         .database
-        .over_replies(2, async |_| assert!(scene.database.confirmed().await.unwrap() < end))
+        .over_replies(2, async |_| {
+            assert!(fixture.database.confirmed().await.unwrap() < commit_end)
+        })
         .await;
-    let mut reader = Reader::new(&scene.topics);
+    let mut reader = Reader::new(&fixture.topics);
     assert!(reader.read_to_end().iter().all(|record| record.header("id") != Some("2")));
 }
 
 async fn what_no_route_matches_is_dropped_and_counted_where_that_is_asked_for(server: Server) {
-    let change =
+    let configure =
         |settings, topics: &Topics| orders_only(settings, topics).with("on_unmatched", "drop");
-    let scene = Scene::start(server, TABLE, change).await;
-    let records = scene.records(INSERT, 2).await;
+    let fixture = Scene::start(server, TABLE, configure).await;
+    let records = fixture.records(INSERT, 2).await;
     let ids: Vec<_> = records.iter().map(|record| record.header("id").unwrap()).collect();
     assert_eq!(ids, ["1", "3"]);
-    let end = scene.database.wal_end().await;
-    scene.database.wait_confirmed(end).await;
-    assert_eq!(scene.relay.metric("pgoutbox_events_dropped_total", &[]).await, Some(1.0));
-    assert_eq!(scene.relay.state().await.as_deref(), Some("streaming"));
+    let end = fixture.database.wal_end().await;
+    fixture.database.wait_confirmed(end).await;
+    assert_eq!(fixture.relay.metric("pgoutbox_events_dropped_total", &[]).await, Some(1.0));
+    assert_eq!(fixture.relay.state().await.as_deref(), Some("streaming"));
 }
 
 async fn a_table_may_say_topic_key_and_headers_itself(server: Server) {
     let create = "CREATE TABLE kafka_outbox (id bigserial PRIMARY KEY, event_id text NOT NULL,
         topic text NOT NULL, key text, payload jsonb, headers jsonb)";
-    let change = |settings: Settings, topics: &Topics| {
+    let configure = |settings: Settings, topics: &Topics| {
         let mut table = super::table("kafka_outbox");
         table["columns"] = json!({"id": "event_id", "aggregate_id": "key"});
         let routes = json!([
@@ -124,16 +132,17 @@ async fn a_table_may_say_topic_key_and_headers_itself(server: Server) {
         ]);
         settings.with("source.postgres.tables", json!([table])).with("routes", routes)
     };
-    let scene = Scene::start(server, create, change).await;
+    let fixture = Scene::start(server, create, configure).await;
+
     let insert = r#"INSERT INTO kafka_outbox (event_id, topic, key, payload, headers) VALUES
         ('1', 'Orders', 'o-7', '{}', '{"trace": "abc", "version": 2}'), ('2', 'pings', 'p', '{}', NULL),
         ('3', 'orders', NULL, '{}', NULL)"#;
-    let records = scene.records(insert, 2).await;
+    let records = fixture.records(insert, 2).await;
     let [first, last] = &*records else { panic!("{records:?}") };
-    assert_eq!((scene.word(first), first.key.as_deref()), ("orders", Some(&b"o-7"[..])));
+    assert_eq!((fixture.word(first), first.key.as_deref()), ("orders", Some(&b"o-7"[..])));
     let headers = [("id", Some("1")), ("trace", Some("abc")), ("version", Some("2"))];
     assert_eq!(headers.map(|(name, _)| (name, first.header(name))), headers);
     assert_eq!((first.headers.len(), last.headers.len(), last.key.as_deref()), (3, 1, None));
-    let dropped = scene.relay.metric("pgoutbox_events_dropped_total", &["by=\"drop\""]).await;
+    let dropped = fixture.relay.metric("pgoutbox_events_dropped_total", &["by=\"drop\""]).await;
     assert_eq!(dropped, Some(1.0));
 }

@@ -1,4 +1,5 @@
-//! A column of every type, in every place, is sent alike by all ways on which the relay reads rows.
+//! Tests how a value of each PostgreSQL type is encoded as a payload, a key, a header and a JSON member. Streaming,
+//! resending and polling must all produce the same records.
 
 use std::collections::BTreeMap;
 
@@ -17,28 +18,28 @@ const TYPES: &str = r#"
     CREATE DOMAIN document AS jsonb; CREATE DOMAIN padded AS char(6); CREATE DOMAIN count AS int;
     CREATE DOMAIN moods AS mood[]; CREATE DOMAIN moment AS timestamptz; CREATE DOMAIN "A Mood" AS mood"#;
 
-/// How a value arrives where it is no payload.
+/// How a value is encoded in a key, a header or a JSON member. A whole payload is PostgreSQL's text, or the raw bytes.
 #[derive(Clone, Copy)]
 enum Form {
-    /// As PostgreSQL prints it; in JSON a string.
+    /// The value is PostgreSQL's text output, and a string in JSON.
     Text,
-    /// The same, and a number in JSON.
+    /// The value is PostgreSQL's text output, and a number in JSON.
     Number,
-    /// The same, and in JSON as it is.
+    /// The value is PostgreSQL's text output, and is embedded in JSON without quotes.
     Json,
-    /// `true` or `false`, in JSON too.
+    /// The value is `true` or `false`, and a Boolean in JSON.
     Bool,
-    /// Without the blanks at its end.
+    /// The value is PostgreSQL's text output without its trailing spaces.
     Padded,
-    /// This, in ISO 8601.
+    /// The value is the given ISO 8601 timestamp.
     Time(&'static str),
-    /// These bytes, and this base64.
+    /// The value is the given bytes, and the given Base64 string in JSON.
     Bytes(&'static [u8], &'static str),
 }
 
 use Form::{Bool, Bytes, Json, Number, Padded, Text, Time};
 
-/// A type, a value as SQL, what PostgreSQL prints of it, and what becomes of that.
+/// Each case has a column type, an SQL expression, PostgreSQL's text output for it, and the expected encoding.
 const VALUES: &[(&str, &str, &str, Form)] = &[
     ("smallint", "-7", "-7", Number),
     ("bigint", "9223372036854775807", "9223372036854775807", Number),
@@ -118,13 +119,13 @@ const VALUES: &[(&str, &str, &str, Form)] = &[
 ];
 
 impl Form {
-    /// As key and header, and as a member of a JSON object.
+    /// Returns the bytes expected in a key or header, and the JSON expected in a member, for PostgreSQL's output `text`.
     fn of(self, text: &str) -> (Vec<u8>, String) {
         let quoted = |text: &str| serde_json::to_string(text).unwrap();
-        let own = text.as_bytes().to_vec();
+        let text_bytes = text.as_bytes().to_vec();
         match self {
-            Text => (own, quoted(text)),
-            Number | Json => (own, text.to_owned()),
+            Text => (text_bytes, quoted(text)),
+            Number | Json => (text_bytes, text.to_owned()),
             Bool => (b"true".to_vec(), "true".to_owned()),
             Padded => (text.trim_end().into(), quoted(text.trim_end())),
             Time(iso) => (iso.into(), quoted(iso)),
@@ -133,14 +134,14 @@ impl Form {
     }
 }
 
-/// What must be the same, however the row was read.
+/// Returns `record` without the parts that may differ between deliveries of the same row.
 fn content(record: &Record) -> Record {
     let mut content = Record { partition: 0, offset: 0, ..record.clone() };
     content.headers.retain(|(name, _)| name != "pgoutbox-resent");
     content
 }
 
-/// The records by their table.
+/// Maps the name of each source table to its one record.
 fn by_table(records: &[Record]) -> BTreeMap<String, Record> {
     let table = |record: &Record| record.header("table").unwrap().to_owned();
     records.iter().map(|record| (table(record), record.clone())).collect()
@@ -149,17 +150,20 @@ fn by_table(records: &[Record]) -> BTreeMap<String, Record> {
 async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
     let database = Database::create_with(server, "types", "LOCALE 'C'").await;
     let sql = database.sql();
+    // The table `r` exists only for the `regclass` case.
     sql.run(&format!("{TYPES}; CREATE TABLE r ()")).await;
-    // Of two tables of each type, one has the column in an object.
+
+    // Case N has two tables, whose single row has the value in every role but the aggregate type. The payload of `plain_N`
+    // is the whole record value, and that of `member_N` is a member of a JSON object. The column `nothing` is always NULL.
     let mut create = String::new();
     let mut insert = String::new();
     let mut tables = Vec::new();
-    for (number, (kind, value, ..)) in VALUES.iter().enumerate() {
-        for word in ["plain", "member"] {
-            let name = format!("{word}_{number}");
+    for (number, (column_type, value, ..)) in VALUES.iter().enumerate() {
+        for placement in ["plain", "member"] {
+            let name = format!("{placement}_{number}");
             create += &format!(
-                "CREATE TABLE {name} (id {kind}, aggregate_type text, aggregate_id {kind}, event_type {kind},
-                   payload {kind}, nothing {kind}, created_at timestamptz DEFAULT '2026-01-01',
+                "CREATE TABLE {name} (id {column_type}, aggregate_type text, aggregate_id {column_type}, event_type {column_type},
+                   payload {column_type}, nothing {column_type}, created_at timestamptz DEFAULT '2026-01-01',
                    seq bigint GENERATED ALWAYS AS IDENTITY, xid xid8 DEFAULT pg_current_xact_id());"
             );
             insert += &format!(
@@ -169,38 +173,42 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
         }
     }
     sql.run(&create).await;
+
     let topics = Topics::new(&kafka_brokers(), "types");
     topics.create("all", 1, 1, &[]).await;
-    let route = |more: Value| {
+    let route = |options: Value| {
         let mut route = json!({
             "sink": "events", "topic": topics.name("all"), "timestamp": {"column": "created_at"},
             "headers": {"table": "${@table}", "nothing": "${nothing}"},
         });
-        route.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        route.as_object_mut().unwrap().extend(options.as_object().unwrap().clone());
         route
     };
-    let member = json!({"value": {"v": "${payload}", "n": "${nothing}"},
+    let member_options = json!({"value": {"v": "${payload}", "n": "${nothing}"},
                         "match": {"@table": {"regex": "public.member_.*"}}});
     let settings = Settings::new(&database, &topics)
         .with("source.postgres.tables", tables)
-        .with("routes", json!([route(member), route(json!({}))]));
+        .with("routes", json!([route(member_options), route(json!({}))]));
     Relay::init(&settings, &database.admin_url());
+
+    // Stream the rows, and compare each record with its expected encoding.
     let mut relay = Relay::streaming(&settings).await;
     sql.run(&insert).await;
     let mut reader = Reader::new(&topics);
     let count = VALUES.len() * 2;
     let streamed = by_table(reader.read_count(count));
-    let mut wrong = Vec::new();
-    for (number, (kind, value, text, form)) in VALUES.iter().enumerate() {
-        let (bytes, member) = form.of(text);
+    let mut mismatches = Vec::new();
+    for (number, (column_type, value, text, encoding)) in VALUES.iter().enumerate() {
+        let (bytes, member) = encoding.of(text);
         let payload =
-            if let Bytes(bytes, _) = form { bytes.to_vec() } else { text.as_bytes().to_vec() };
-        for (word, expected) in
+            if let Bytes(bytes, _) = encoding { bytes.to_vec() } else { text.as_bytes().to_vec() };
+        for (placement, expected) in
             [("plain", payload), ("member", format!("{{\"n\":null,\"v\":{member}}}").into())]
         {
-            let record = &streamed[&format!("public.{word}_{number}")];
-            let header = |name| record.headers.iter().find(|(it, _)| it == name).unwrap().1.clone();
-            let seen = [
+            let record = &streamed[&format!("public.{placement}_{number}")];
+            let header =
+                |name| record.headers.iter().find(|(key, _)| key == name).unwrap().1.clone();
+            let actual = [
                 record.value.clone(),
                 record.key.clone(),
                 header("id"),
@@ -214,23 +222,27 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
                 Some(bytes.clone()),
                 None,
             ];
-            if seen != wanted {
-                let shown = seen.map(|it| it.map(|it| String::from_utf8_lossy(&it).into_owned()));
-                wrong.push(format!("{word} {kind} {value}: {shown:?}"));
+            if actual != wanted {
+                let to_text = |raw: Vec<u8>| String::from_utf8_lossy(&raw).into_owned();
+                let shown = actual.map(|part| part.map(to_text));
+                mismatches.push(format!("{placement} {column_type} {value}: {shown:?}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 
-    // As `pgoutbox resend` reads them, and then as they are polled.
+    // Deliver all rows a second time with `pgoutbox resend`.
     let output = tokio::task::block_in_place(|| Relay::command(&settings, "resend", &["--all"]));
     assert!(output.status.success(), "{output:?}");
-    let again = by_table(&reader.read_count(count * 2)[count..]);
+    let resent = by_table(&reader.read_count(count * 2)[count..]);
     assert!(relay.terminate().await.success());
-    // A record is known by its id, whatever that is.
+
+    // `verify` must match each row with its record by ID, whatever the type of that ID.
     count_as_published(&database).await;
-    let (is_good, report) = verify(&settings, &[]);
-    assert!(is_good && report["events"] == count, "{report:#}");
+    let (is_complete, report) = verify(&settings, &[]);
+    assert!(is_complete && report["events"] == count, "{report:#}");
+
+    // Deliver all rows a third time with a polling relay.
     let polling = settings
         .with("source.postgres.mode", "table")
         .with("source.postgres.slot", format!("{}_polled", database.name()));
@@ -239,18 +251,20 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
     assert!(output.status.success(), "{output:?}");
     let _relay = Relay::streaming(&polling).await;
     let polled = by_table(&reader.read_count(count * 3)[count * 2..]);
-    for (way, records) in [("resend", again), ("polling", polled)] {
+
+    for (read_method, records) in [("resend", resent), ("polling", polled)] {
         for (table, record) in &streamed {
             let other = records.get(table).map(content);
             if other.as_ref() != Some(&content(record)) {
-                let kind = VALUES[number(table)].0;
-                wrong.push(format!("{way}, {table} of {kind}: {other:?}"));
+                let column_type = VALUES[number(table)].0;
+                mismatches.push(format!("{read_method}, {table} of {column_type}: {other:?}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
+/// Returns the index into [`VALUES`] that a table's name ends with.
 fn number(table: &str) -> usize {
     table.rsplit('_').next().unwrap().parse().unwrap()
 }
