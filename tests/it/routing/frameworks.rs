@@ -1,4 +1,5 @@
-//! Other frameworks' tables: the mappings of `docs/frameworks.md`, and those that `init --example` guesses.
+//! Tests the relay on the outbox tables of other frameworks. A *mapping* is the `tables` and `routes` configuration for
+//! such a table. Each is tested as `docs/frameworks.md` documents it, and as `init --example` guesses it.
 
 mod cases;
 
@@ -11,6 +12,7 @@ use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, 
 
 const PAGE: &str = include_str!("../../../docs/frameworks.md");
 
+/// Defines a test for each `test_name: CASE` pair, and one which checks that every documented mapping has a case.
 macro_rules! frameworks {
     ($($name:ident: $case:ident),*) => {
         $(#[tokio::test(flavor = "multi_thread")]
@@ -38,9 +40,12 @@ frameworks!(
     watermill_is_relayed: WATERMILL
 );
 
+/// Checks the whole record that results from the first YAML block in the case's section of the manual.
 async fn the_documented_mapping_gives_the_record(case: &Case) {
     let (_, section) = PAGE.split_once(&format!("\n## {}\n", case.section)).unwrap();
-    let yaml = section.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0;
+    let (_, from_yaml) = section.split_once("```yaml\n").unwrap();
+    let (yaml, _) = from_yaml.split_once("```").unwrap();
+
     let database = database(case.tables).await;
     let records = relayed(&database, yaml, &case.rows()).await;
     let [record] = &records[..] else { panic!("{records:?}") };
@@ -52,10 +57,12 @@ async fn the_documented_mapping_gives_the_record(case: &Case) {
     }
 }
 
+/// Checks the keys and values that result from the mapping of `init --example`.
 async fn the_guessed_mapping_gives_the_value(case: &Case) {
     let database = database(case.tables).await;
     let yaml = example(&database, &[]);
-    // Only the manual's route can make a topic of a Ruby module.
+    // The Rails case has the aggregate type `Billing::Invoice`, which is not valid in a topic name. Only the documented
+    // route strips the Ruby module, so remove it from the row here.
     let records = relayed(&database, &yaml, &case.rows().replace("Billing::", "")).await;
     for record in records {
         assert_eq!(record.key.as_deref(), case.guessed_key.map(str::as_bytes), "{yaml}");
@@ -90,6 +97,7 @@ async fn database(tables: &str) -> Database {
     database
 }
 
+/// Returns the YAML configuration that `pgoutbox init --example` prints for the database.
 fn example(database: &Database, arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
     command.args(["init", "--example", "--url", &database.relay_url()]).args(arguments);
@@ -98,21 +106,26 @@ fn example(database: &Database, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs the tables and routes of `yaml` on the test's servers. Its topics get a prefix, which the records lack.
+/// Starts a relay with the tables and routes of `yaml`, runs the SQL `rows`, and returns the delivered records. The
+/// topics get a prefix that is unique to the test, which is removed again from the returned records.
 async fn relayed(database: &Database, yaml: &str, rows: &str) -> Vec<Record> {
     let topics = Topics::new(&kafka_brokers(), "frameworks");
     let mut file: Value = serde_saphyr::from_str(yaml).unwrap();
     for route in file["routes"].as_array_mut().unwrap() {
         let Some(topic) = route.get_mut("topic") else { continue };
+        // A topic is either a template, or a regular expression rewrite whose `replace` member has the name.
         let name = if topic.is_object() { &mut topic["replace"] } else { topic };
         *name = json!(topics.name(name.as_str().unwrap()));
     }
+
     let tables = file["source"]["postgres"]["tables"].take();
+    // A mapping must not make the relay update or delete the rows of a table that the framework owns.
     assert!(tables[0].get("mark").is_none() && tables[0].get("retention").is_none(), "{yaml}");
     let settings = Settings::new(database, &topics)
         .with("source.postgres.tables", tables)
         .with("routes", file["routes"].take());
     Relay::init(&settings, &database.admin_url());
+
     let _relay = Relay::streaming(&settings).await;
     database.sql().run(rows).await;
     database.wait_confirmed(database.wal_end().await).await;

@@ -1,5 +1,7 @@
-//! Debezium and pgoutbox make the same records of the same rows, with the connector's own settings. The rows,
-//! what Debezium made of them, and every difference with its reason are in `tests/parity`.
+//! Tests that pgoutbox, with a configuration imported from a Debezium connector, produces the same records as Debezium.
+//!
+//! Each *case* in `tests/parity` has a connector's settings, rows, the records that Debezium produced from them, and a
+//! list of the intended differences with their reasons.
 
 mod record;
 mod case;
@@ -23,23 +25,23 @@ use crate::support::Server;
 #[tokio::test(flavor = "multi_thread")]
 async fn an_imported_connector_sends_the_records_of_debezium() {
     let cases = Case::all();
-    let stage = Stage::start(Server::Oldest).await;
-    let sent = stage.play(&cases, relays::pgoutbox).await;
-    assert_no_surprises(&cases, &sent);
+    let fixture = Stage::start(Server::Oldest).await;
+    let outcomes = fixture.play(&cases, relays::pgoutbox).await;
+    assert_no_surprises(&cases, &outcomes);
 }
 
-/// The same rows and settings where the server writes no WAL that could be read.
+/// Runs the cases in polling mode, on a server without logical replication.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polled_table_gives_the_same_records() {
     let cases = Case::polled();
-    let stage = Stage::without_wal(Server::Oldest).await;
-    let sent = stage.play(&cases, relays::pgoutbox).await;
-    assert_no_surprises(&cases, &sent);
+    let fixture = Stage::without_wal(Server::Oldest).await;
+    let outcomes = fixture.play(&cases, relays::pgoutbox).await;
+    assert_no_surprises(&cases, &outcomes);
 }
 
 #[test]
 fn the_import_reports_every_difference() {
-    let unreported = |case: &Case| {
+    let unreported_in_case = |case: &Case| {
         let database =
             json!({"database.hostname": "db", "database.user": "u", "database.dbname": "d"});
         let file = NamedTempFile::new().unwrap();
@@ -48,34 +50,42 @@ fn the_import_reports_every_difference() {
         let output = import.args(["import", "debezium"]).arg(file.path()).output().unwrap();
         case.unreported(&String::from_utf8(output.stderr).unwrap())
     };
-    assert_eq!(Case::all().iter().flat_map(unreported).collect::<Vec<_>>(), [""; 0]);
+    let unreported: Vec<String> = Case::all().iter().flat_map(unreported_in_case).collect();
+    assert_eq!(unreported, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verify_finds_exactly_the_listed_differences() {
     let cases = Case::all();
-    let stage = Stage::start(Server::Oldest).await;
+    let fixture = Stage::start(Server::Oldest).await;
     let verify =
-        async |stage: &Stage, scenes: &[_]| verified::verdicts(&cases, stage, scenes).await;
-    let outcomes = cases.iter().zip(stage.play(&cases, verify).await);
-    let wrong = outcomes.filter_map(|(case, it)| Some(format!("{}: {}", case.name, it.stopped?)));
-    let wrong: Vec<String> = wrong.collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        async |fixture: &Stage, prepared: &[_]| verified::verdicts(&cases, fixture, prepared).await;
+    let outcomes = fixture.play(&cases, verify).await;
+
+    // `verify --migration` has run in place of a relay, so an outcome's failure describes a wrong report.
+    let mut failures = Vec::new();
+    for (case, outcome) in cases.iter().zip(outcomes) {
+        if let Some(failure) = outcome.stopped {
+            failures.push(format!("{}: {}", case.name, failure));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it writes to tests/parity what Debezium sends: make parity"]
 async fn debezium_is_recorded() {
     let cases = Case::all();
-    let stage = Stage::start(Server::Oldest).await;
-    let sent = stage.play(&cases, relays::debezium).await;
-    for (case, sent) in cases.iter().zip(&sent) {
-        case.record(sent);
+    let fixture = Stage::start(Server::Oldest).await;
+    let outcomes = fixture.play(&cases, relays::debezium).await;
+    for (case, outcome) in cases.iter().zip(&outcomes) {
+        case.record(outcome);
     }
 }
 
-fn assert_no_surprises(cases: &[Case], sent: &[Outcome]) {
-    let surprises: Vec<String> =
-        cases.iter().zip(sent).flat_map(|(case, sent)| case.surprises(sent)).collect();
-    assert!(surprises.is_empty(), "{} surprises:\n{}", surprises.len(), surprises.join("\n"));
+/// Asserts that each case's outcome differs from Debezium's recording in exactly the ways that the case lists.
+fn assert_no_surprises(cases: &[Case], outcomes: &[Outcome]) {
+    let mismatches: Vec<String> =
+        cases.iter().zip(outcomes).flat_map(|(case, outcome)| case.surprises(outcome)).collect();
+    assert!(mismatches.is_empty(), "{} surprises:\n{}", mismatches.len(), mismatches.join("\n"));
 }

@@ -1,4 +1,5 @@
-//! The scenarios that need a real schema registry. They share one, because its start costs more than a scenario does.
+//! Runs the scenarios that need a real schema registry. They share one, because starting it takes longer than a
+//! scenario does.
 
 use super::avro::{
     a_new_version_reaches_a_standby_and_resends, each_topic_is_encoded_with_its_registered_schemas,
@@ -15,5 +16,6 @@ async fn avro_and_schema_ids_follow_the_registered_versions(server: Server) {
     Box::pin(each_topic_is_encoded_with_its_registered_schemas(server, &registry)).await;
     Box::pin(a_new_version_reaches_a_standby_and_resends(server, &registry)).await;
     Box::pin(a_rolling_deployment_rejects_nothing(server, &registry)).await;
+    // This scenario must be the last, because it stops the registry.
     Box::pin(payloads_begin_with_the_id_that_their_registry_gives(server, registry)).await;
 }

@@ -1,4 +1,4 @@
-//! What a column's value becomes.
+//! Tests how column values of various types, including NULL, become the key, value and headers of a Kafka record.
 
 use serde_json::{Value, json};
 
@@ -14,6 +14,7 @@ on_postgres!(
 );
 
 async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: Server) {
+    // Each entry has a table's name, the type of its ID and aggregate ID, and the type of its payload.
     let types = [
         ("a", "int", "text"),
         ("b", "bigint", "json"),
@@ -27,11 +28,12 @@ async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: S
              event_type text, payload {payload})"
         )
     });
-    let scene = Scene::start(server, &tables.join(";"), |settings, _| {
+    let fixture = Scene::start(server, &tables.join(";"), |settings, _| {
         let tables: Vec<Value> = types.map(|(name, ..)| table(name)).into();
         settings.with("source.postgres.tables", tables)
     })
     .await;
+
     let uuid = "6f0d3c1e-1111-4222-8333-0123456789ab";
     let insert = format!(
         r#"INSERT INTO a VALUES (-7, 'a', 2147483647, 't', E' ä\t\\ ');
@@ -40,7 +42,9 @@ async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: S
            INSERT INTO d VALUES ('Größe 1', 'd', '', 't', '\x00ff7b');
            INSERT INTO e VALUES (1, 'e', 2, 't', 'x')"#
     );
-    let records = scene.records(&insert, types.len()).await;
+    let records = fixture.records(&insert, types.len()).await;
+
+    // Each entry has a record's topic, ID, key and value.
     let expected: [(&str, &str, &str, &[u8]); 5] = [
         ("a", "-7", "2147483647", " ä\t\\ ".as_bytes()),
         ("b", "9223372036854775807", "-1", br#" {"n" : 1.10,"n":1E400} "#),
@@ -49,7 +53,7 @@ async fn ids_and_payloads_of_every_type_arrive_as_postgres_prints_them(server: S
         ("e", "1", "2", b"x"),
     ];
     for (record, (topic, id, key, value)) in records.iter().zip(expected) {
-        assert_eq!(scene.word(record), topic);
+        assert_eq!(fixture.word(record), topic);
         assert_eq!(record.header("id"), Some(id));
         assert_eq!(record.header("eventType"), Some("t"));
         assert_eq!(record.key.as_deref(), Some(key.as_bytes()));
@@ -61,23 +65,24 @@ async fn domains_padded_text_and_times_are_sent_as_what_they_mean(server: Server
     let sql = "CREATE DOMAIN blob AS bytea;
                CREATE TABLE a (id int PRIMARY KEY, aggregate_type char(20), aggregate_id char(5),
                                event_type text, payload blob, created_at timestamptz)";
-    let scene = Scene::start(server, sql, |settings, _| {
+    let fixture = Scene::start(server, sql, |settings, _| {
         settings
             .with("source.postgres.tables", json!([table("a")]))
             .with("routes.0.headers", json!({"at": "${created_at}"}))
     })
     .await;
+
     let insert =
         r"INSERT INTO a VALUES (1, 'a', 'k', 't', '\x00ff41', '2026-01-02 03:04:05.6789+02')";
-    let record = &scene.records(insert, 1).await[0];
-    assert_eq!(scene.word(record), "a");
+    let record = &fixture.records(insert, 1).await[0];
+    assert_eq!(fixture.word(record), "a");
     assert_eq!(record.key.as_deref(), Some(&b"k"[..]));
     assert_eq!(record.value.as_deref(), Some(&b"\x00\xffA"[..]));
     assert_eq!(record.header("at"), Some("2026-01-02T01:04:05.678900Z"));
 }
 
 async fn a22_null_is_not_empty(server: Server) {
-    let scene = Scene::start(
+    let fixture = Scene::start(
         server,
         "CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text,
            event_type text, payload text)",
@@ -86,8 +91,10 @@ async fn a22_null_is_not_empty(server: Server) {
     .await;
     let insert = "INSERT INTO outbox VALUES (1, 't', 'k', 'e', NULL), (2, 't', 'k', 'e', ''),
                   (3, 't', NULL, 'e', 'v'), (4, 't', '', 'e', 'v'), (5, 't', 'k', NULL, 'v')";
-    let records = scene.records(insert, 5).await;
+    let records = fixture.records(insert, 5).await;
+
     let bytes = |text: &str| Some(text.as_bytes().to_vec());
+    // Each entry has a record's key, value and event type.
     let expected = [
         (bytes("k"), None, bytes("e")),
         (bytes("k"), bytes(""), bytes("e")),
@@ -105,44 +112,49 @@ async fn a22_null_is_not_empty(server: Server) {
 }
 
 async fn a22_a_null_aggregate_type_halts_and_names_the_row(server: Server) {
-    let mut scene = Scene::start(
+    let mut fixture = Scene::start(
         server,
         "CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text,
            event_type text, payload text)",
         |settings, _| settings.halting(),
     )
     .await;
-    scene.database.create_witness().await;
+    // A second slot, the witness, tells the test where each transaction ends.
+    fixture.database.create_witness().await;
     let insert = "INSERT INTO outbox VALUES (4711, NULL, 'k', 'e', 'v')";
-    scene.database.sql().run(insert).await;
-    scene.relay.wait_state("halted").await;
-    let (code, reason) = scene.relay.get("/readyz").await.unwrap();
+    fixture.database.sql().run(insert).await;
+    fixture.relay.wait_state("halted").await;
+    let (code, reason) = fixture.relay.get("/readyz").await.unwrap();
     assert_eq!(code, 503);
     assert!(reason.contains("4711") && reason.contains("aggregate_type"), "{reason}");
-    let end = scene.database.commit_ends().await[0];
-    scene
-        .database
-        .over_replies(2, async |_| assert!(scene.database.confirmed().await.unwrap() < end))
-        .await;
-    assert!(Reader::new(&scene.topics).read_to_end().is_empty());
 
-    // The way out that the fix names.
+    // The transaction must stay unconfirmed through the relay's next two status updates.
+    let commit_end = fixture.database.commit_ends().await[0];
+    fixture
+        .database
+        .over_replies(2, async |_| {
+            assert!(fixture.database.confirmed().await.unwrap() < commit_end)
+        })
+        .await;
+    assert!(Reader::new(&fixture.topics).read_to_end().is_empty());
+
+    // Skipping the event, as the printed fix suggests, lets the relay resume.
     assert!(reason.contains("pgoutbox parked skip"), "{reason}");
-    skip(&scene.settings, &["4711"]);
-    scene.relay.wait_state("streaming").await;
-    scene.database.wait_confirmed(end).await;
+    skip(&fixture.settings, &["4711"]);
+    fixture.relay.wait_state("streaming").await;
+    fixture.database.wait_confirmed(commit_end).await;
     let insert = "INSERT INTO outbox VALUES (4712, 't', 'k', 'e', 'v')";
-    assert_eq!(scene.records(insert, 1).await[0].header("id"), Some("4712"));
-    assert_eq!(scene.relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(1.0));
+    assert_eq!(fixture.records(insert, 1).await[0].header("id"), Some("4712"));
+    assert_eq!(fixture.relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(1.0));
 }
 
-/// The cases' fixture is the one without.
+/// The table of `init --create-table` has an `xid` column, and the one of `Database::create_outbox` has none.
 async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: Server) {
-    for is_created in [true, false] {
+    for is_created_by_init in [true, false] {
         let database = Database::create(server, "tables").await;
         let topics = Topics::new(&kafka_brokers(), "tables");
         let settings = Settings::new(&database, &topics);
-        if is_created {
+        if is_created_by_init {
             let arguments = ["--url", &database.admin_url(), "--create-table"];
             let output = Relay::command(&settings, "init", &arguments);
             assert!(output.status.success(), "{output:?}");
@@ -153,8 +165,9 @@ async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: S
             database.create_outbox().await;
             Relay::init(&settings, &database.admin_url());
         }
+
         let _relay = Relay::streaming(&settings).await;
-        let event_type = if is_created { "event_type" } else { "type" };
+        let event_type = if is_created_by_init { "event_type" } else { "type" };
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, {event_type}, payload)
              VALUES ('order', 'a', 'happened', {})",
@@ -163,6 +176,7 @@ async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: S
         database.sql().run(&insert).await;
         let mut reader = Reader::new(&topics);
         let record = &reader.read_count(1)[0];
+        // PostgreSQL prints `jsonb` with a space after each colon.
         assert_eq!(record.text(), json!({"n": 1}).to_string().replace(':', ": "));
         assert_eq!(record.header("eventType"), Some("happened"));
         let id = database.sql().value("SELECT id FROM outbox").await;
@@ -176,14 +190,15 @@ async fn converters_keep_the_scale_of_a_domain_and_ignore_a_computed_default() {
     let tables = "CREATE DOMAIN price AS numeric(10,2); CREATE DOMAIN net AS price;
         CREATE TABLE outbox (id int, aggregate_type text, aggregate_id text, payload text, price price, net net,
                              millis bigint DEFAULT (extract(epoch FROM now()) * 1000)::bigint)";
-    let scene = Scene::start(Server::Newest, tables, |settings, topics| {
+    let fixture = Scene::start(Server::Newest, tables, |settings, topics| {
         let headers = json!({"price": "${price}", "net": "${net}", "millis": "${millis}"});
         let route = json!({"topic": topics.name("t"), "headers": headers, "converters": {"headers": "json"}});
         settings.with("routes", json!([route]))
     })
     .await;
     let insert = "INSERT INTO outbox VALUES (1, 'order', 'k', 'p', 1.5, 1.5, NULL)";
-    let record = scene.records(insert, 1).await.remove(0);
+    let record = fixture.records(insert, 1).await.remove(0);
     let headers = ["price", "net", "millis"].map(|name| record.header(name).unwrap_or("null"));
+    // Kafka Connect encodes a decimal as its unscaled value in Base64. `AJY=` is 150, which is 1.5 at scale 2.
     assert_eq!(headers, [r#""AJY=""#, r#""AJY=""#, "null"]);
 }

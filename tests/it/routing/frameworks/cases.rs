@@ -1,17 +1,20 @@
-//! Each framework's table, a row as it writes it, and the record that the manual's mapping must give.
+//! Defines the cases for the tests of other frameworks' outbox tables. A case has a framework's tables, an event as the
+//! framework writes it, and the Kafka record that the configuration in `docs/frameworks.md` must produce.
 
 pub(super) struct Case {
     /// The heading in `docs/frameworks.md`.
     pub(super) section: &'static str,
-    /// The outbox, and the framework's other tables that must not be taken for it.
+    /// The SQL that creates the outbox, and the framework's other tables that `init --example` must not mistake for it.
     pub(super) tables: &'static str,
-    /// One event, and what the framework's dispatcher does to it.
+    /// The SQL that inserts one event, and then updates or deletes it as the framework's own dispatcher would. `$UUID`
+    /// stands for [`UUID`].
     pub(super) rows: &'static str,
     pub(super) topic: &'static str,
     pub(super) key: &'static str,
     pub(super) value: &'static str,
+    /// The names and values of headers that the record must have. It may have others.
     pub(super) headers: &'static [(&'static str, &'static str)],
-    /// The key that the mapping of `init --example` gives.
+    /// The record's key with the configuration that `init --example` guesses, or `None` if it then has no key.
     pub(super) guessed_key: Option<&'static str>,
 }
 
@@ -156,6 +159,7 @@ pub(super) const WATERMILL: Case = Case {
 };
 
 impl Case {
+    /// Returns the SQL in `rows` with `$UUID` replaced.
     pub(super) fn rows(&self) -> String {
         self.rows.replace("$UUID", UUID)
     }

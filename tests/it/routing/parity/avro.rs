@@ -1,4 +1,7 @@
-//! Debezium with Apicurio's converter registers the schemas, and an imported relay then sends the same rows.
+//! Tests that pgoutbox produces the same Avro records as Debezium, for the cases in `tests/parity/avro`.
+//!
+//! Debezium runs first, and its Apicurio converter registers the schemas. A relay with the imported configuration then
+//! sends the same rows.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use serde_json::{Value, json};
@@ -17,6 +20,8 @@ async fn avro_records_match_those_of_debezium() {
     let registry = PrivateRegistry::start().await;
     let files = std::fs::read_dir(directory().join("avro")).unwrap();
     let mut cases: Vec<Case> = files.map(|it| Case::read(&it.unwrap().path())).collect();
+
+    // Each entry has the suffix of a property name after `key.converter` or `value.converter`, and its value.
     let options = [
         ("", "io.apicurio.registry.utils.converter.AvroConverter"),
         (
@@ -27,81 +32,86 @@ async fn avro_records_match_those_of_debezium() {
     ];
     for case in &mut cases {
         for part in ["key", "value"] {
-            case.connector.extend(
-                options.map(|(name, value)| {
-                    (format!("{part}.converter{name}"), Some(value.to_owned()))
-                }),
-            );
+            for (suffix, value) in options {
+                case.connector.insert(format!("{part}.converter{suffix}"), Some(value.to_owned()));
+            }
         }
     }
-    // The registry's in-memory database fails concurrent registrations.
-    let stage = Stage::start(Server::Oldest).await;
-    let mut theirs = Vec::new();
+
+    // Run one connector at a time, because concurrent registrations fail in the registry's in-memory database.
+    let fixture = Stage::start(Server::Oldest).await;
+    let mut debezium = Vec::new();
     for case in cases.chunks(1) {
-        theirs.extend(stage.play(case, relays::debezium).await);
+        debezium.extend(fixture.play(case, relays::debezium).await);
     }
-    let ours = Stage::start(Server::Oldest).await.play(&cases, relays::pgoutbox).await;
+    let pgoutbox = Stage::start(Server::Oldest).await.play(&cases, relays::pgoutbox).await;
+
     let mut differences = Vec::new();
-    for ((case, theirs), ours) in cases.iter().zip(theirs).zip(ours) {
+    for ((case, debezium), pgoutbox) in cases.iter().zip(debezium).zip(pgoutbox) {
         assert!(
-            theirs.stopped.is_none() && !theirs.records.is_empty(),
-            "{}: {theirs:?}",
+            debezium.stopped.is_none() && !debezium.records.is_empty(),
+            "{}: {debezium:?}",
             case.name
         );
         let [expected, actual] = match &*case.name {
-            "expanded" => {
-                [decoded(&registry, &theirs.records).await, decoded(&registry, &ours.records).await]
-            }
-            _ => [json!(theirs.records), json!(ours.records)],
+            // Debezium registers a version per payload in this case, and pgoutbox uses the latest, so only the data is equal.
+            "expanded" => [
+                decoded(&registry, &debezium.records).await,
+                decoded(&registry, &pgoutbox.records).await,
+            ],
+            _ => [json!(debezium.records), json!(pgoutbox.records)],
         };
         if expected != actual {
-            differences.push(format!("{} {:?}:\n{expected}\n{actual}", case.name, ours.stopped));
+            differences
+                .push(format!("{} {:?}:\n{expected}\n{actual}", case.name, pgoutbox.stopped));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// The records with decoded values, and without their value's schema ID.
+/// Returns `records` as JSON, with decoded values. It clears the values' schema IDs and removes their null members.
 async fn decoded(registry: &PrivateRegistry, records: &[Sent]) -> Value {
     let mut records = json!(records);
     for record in records.as_array_mut().unwrap() {
-        let header = record["headers"]
-            .as_array_mut()
-            .unwrap()
-            .iter_mut()
-            .find(|it| it[0] == "apicurio.value.globalId");
-        let id = u64::from_be_bytes(bytes(&header.unwrap()[1].take()).unwrap().try_into().unwrap());
-        let mut texts = Vec::new();
-        let mut pending = vec![id];
-        let get = async |path: String| {
-            http::get(registry.port(), &format!("/apis/registry/v2/{path}")).await.unwrap().1
-        };
-        while let Some(id) = pending.pop() {
-            texts.push(get(format!("ids/globalIds/{id}")).await);
-            let references: Vec<Value> =
-                serde_json::from_str(&get(format!("ids/globalIds/{id}/references")).await).unwrap();
-            for it in references {
-                let [artifact, version] =
-                    ["artifactId", "version"].map(|key| it[key].as_str().unwrap());
-                let meta: Value = serde_json::from_str(
-                    &get(format!("groups/default/artifacts/{artifact}/versions/{version}/meta"))
-                        .await,
-                )
-                .unwrap();
-                pending.extend(meta["globalId"].as_u64());
-            }
-        }
-        let (root, others) =
-            apache_avro::Schema::parse_str_with_list(&texts[0], &texts[1..]).unwrap();
-        let schema =
-            apache_avro::Schema::parse_str(&root.independent_canonical_form(&others).unwrap())
-                .unwrap();
-        let value = GenericDatumReader::builder(&schema)
-            .build()
-            .unwrap()
-            .read_value(&mut &*bytes(&record["value"]).unwrap());
-        record["value"] = value.unwrap().try_into().unwrap();
+        // A header is a pair of a name and a value.
+        let headers = record["headers"].as_array_mut().unwrap();
+        let id_header =
+            headers.iter_mut().find(|header| header[0] == "apicurio.value.globalId").unwrap();
+        let id_bytes = bytes(&id_header[1].take()).unwrap();
+        let schema = fetch_schema(registry, u64::from_be_bytes(id_bytes.try_into().unwrap())).await;
+
+        let reader = GenericDatumReader::builder(&schema).build().unwrap();
+        let encoded = bytes(&record["value"]).unwrap();
+        let value = reader.read_value(&mut encoded.as_slice()).unwrap();
+        record["value"] = value.try_into().unwrap();
         record["value"].as_object_mut().unwrap().retain(|_, member| !member.is_null());
     }
     records
+}
+
+/// Fetches a schema from the registry, and inlines every schema that it references, directly or indirectly.
+async fn fetch_schema(registry: &PrivateRegistry, global_id: u64) -> apache_avro::Schema {
+    let get_body = async |path: String| {
+        http::get(registry.port(), &format!("/apis/registry/v2/{path}")).await.unwrap().1
+    };
+    let mut texts = Vec::new();
+    let mut pending_ids = vec![global_id];
+    while let Some(id) = pending_ids.pop() {
+        texts.push(get_body(format!("ids/globalIds/{id}")).await);
+        let references = get_body(format!("ids/globalIds/{id}/references")).await;
+        let references: Vec<Value> = serde_json::from_str(&references).unwrap();
+        for reference in references {
+            let artifact = reference["artifactId"].as_str().unwrap();
+            let version = reference["version"].as_str().unwrap();
+            let path = format!("groups/default/artifacts/{artifact}/versions/{version}/meta");
+            let metadata: Value = serde_json::from_str(&get_body(path).await).unwrap();
+            if let Some(referenced_id) = metadata["globalId"].as_u64() {
+                pending_ids.push(referenced_id);
+            }
+        }
+    }
+
+    let (root, referenced) =
+        apache_avro::Schema::parse_str_with_list(&texts[0], &texts[1..]).unwrap();
+    apache_avro::Schema::parse_str(&root.independent_canonical_form(&referenced).unwrap()).unwrap()
 }

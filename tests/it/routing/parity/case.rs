@@ -1,4 +1,7 @@
-//! One case: a connector, its table and rows in `NAME.yaml`, and in `NAME.jsonl` what Debezium made of them.
+//! Loads the cases of the Debezium parity tests, and compares pgoutbox's records with Debezium's.
+//!
+//! A case has two files in `tests/parity`. `NAME.yaml` has a connector's settings, its table and rows, and the intended
+//! differences. `NAME.jsonl` is the *recording*: the records that Debezium produced, and its error if it failed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::record::{Outcome, Sent};
 use crate::support::is_soak;
 
-/// A list of names with commas: only these cases.
+/// The environment variable that restricts the tests to a comma-separated list of case names.
 const CHOICE: &str = "PGOUTBOX_PARITY";
 
 #[derive(Clone, Debug, Deserialize)]
@@ -18,63 +21,66 @@ const CHOICE: &str = "PGOUTBOX_PARITY";
 pub(super) struct Case {
     #[serde(skip)]
     pub(super) name: String,
-    /// Settings beyond [`Case::common`]; null takes one of those away.
+    /// The connector settings that extend or override [`Case::default_connector`]. `None` removes a default.
     #[serde(default)]
     pub(super) connector: BTreeMap<String, Option<String>>,
-    /// Statements that change the table, before there is a slot.
+    /// The SQL statements that alter the outbox table before the slot is created.
     #[serde(default)]
     pub(super) tables: Vec<String>,
-    /// Statements, each a transaction. The last one makes a record.
+    /// The SQL statements that write the rows, each in its own transaction. The last one must produce a record.
     pub(super) rows: Vec<String>,
     #[serde(default)]
     differences: Vec<Difference>,
-    /// Further ones of a table that is polled.
+    /// The further differences that apply when the table is polled.
     #[serde(default)]
     polled: Vec<Difference>,
-    /// Why a polled table cannot give the records.
+    /// If the case needs WAL mode, the reason why polling cannot produce its records.
     #[serde(default)]
     only_wal: Option<String>,
 }
 
-/// Where our records are others on purpose.
+/// An intended difference between the records of pgoutbox and those of Debezium.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Difference {
     why: String,
-    /// Part of the import's summary that announces it.
+    /// The text with which the summary of `pgoutbox import` must announce the difference.
     #[serde(default)]
     reported: Option<String>,
-    /// Which records; all where none are named.
+    /// The IDs of the records that `ours` applies to. If it is empty, `ours` applies to all.
     #[serde(default)]
     ids: Vec<u64>,
-    /// What stands in these fields of ours.
+    /// Maps the name of each record field that differs to the value that pgoutbox sends.
     #[serde(default)]
     ours: Map<String, Value>,
-    /// Records that only we send.
+    /// The records that only pgoutbox sends.
     #[serde(default)]
     more: Vec<Sent>,
-    /// Those that only Debezium sends.
+    /// The IDs of the records that only Debezium sends.
     #[serde(default)]
     less: Vec<u64>,
 }
 
 impl Case {
-    /// All of them, or those that are asked for.
+    /// Loads all cases, or only those that [`CASE_FILTER_VARIABLE`] names.
     pub(super) fn all() -> Vec<Self> {
-        let choice = env::var(CHOICE).unwrap_or_default();
-        let choice: Vec<&str> = choice.split(',').filter(|name| !name.is_empty()).collect();
+        let selected = env::var(CHOICE).unwrap_or_default();
+        let selected: Vec<&str> = selected.split(',').filter(|name| !name.is_empty()).collect();
         let files = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap().path());
         let mut files: Vec<_> = files.filter(|file| is_case(file)).collect();
         files.sort();
         let cases = files.iter().map(|file| Self::read(file));
-        cases.filter(|case| choice.is_empty() || choice.contains(&&*case.name)).collect()
+        cases.filter(|case| selected.is_empty() || selected.contains(&&*case.name)).collect()
     }
 
-    /// Those whose records come from a polled table too; but for a soak, a few that have most of what there is.
+    /// Loads the cases that also work in polling mode, with that mode's differences added. Outside the long soak run, it
+    /// returns only three cases that together cover most features.
     pub(super) fn polled() -> Vec<Self> {
-        let few = ["article", "typed_headers_schema", "payload_bytea"];
+        let representative = ["article", "typed_headers_schema", "payload_bytea"];
         let mut cases = Self::all();
-        cases.retain(|case| case.only_wal.is_none() && (is_soak() || few.contains(&&*case.name)));
+        cases.retain(|case| {
+            case.only_wal.is_none() && (is_soak() || representative.contains(&&*case.name))
+        });
         for case in &mut cases {
             case.differences.append(&mut case.polled);
         }
@@ -88,7 +94,7 @@ impl Case {
         Self { name: file.file_stem().unwrap().to_str().unwrap().to_owned(), ..case }
     }
 
-    /// The connector's JSON; `database` are the settings that say where that is.
+    /// Returns the connector's complete configuration. `database` has its connection settings.
     pub(super) fn connector(&self, database: Value) -> Value {
         let mut connector = self.common();
         connector.as_object_mut().unwrap().extend(database.as_object().unwrap().clone());
@@ -99,7 +105,8 @@ impl Case {
         connector
     }
 
-    /// What most connectors for an outbox have. The topic has the case's name, since all share one broker.
+    /// Returns the settings of a typical outbox connector. Its topic names contain the case's name, because all cases
+    /// share one broker.
     fn common(&self) -> Value {
         let name = &self.name;
         json!({
@@ -120,53 +127,64 @@ impl Case {
         })
     }
 
-    /// The differences that `summary` does not announce. Records that only pgoutbox sends need no announcement.
+    /// Describes each difference that the `summary` of `pgoutbox import` fails to announce. Records that only pgoutbox sends
+    /// need no announcement.
     pub(super) fn unreported(&self, summary: &str) -> Vec<String> {
+        // Undo the summary's line wrapping.
         let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
-        let is_unreported = |it: &&Difference| {
-            it.more.is_empty() && it.reported.as_ref().is_none_or(|text| !summary.contains(text))
+        let is_unreported = |difference: &&Difference| {
+            difference.more.is_empty()
+                && difference.reported.as_ref().is_none_or(|text| !summary.contains(text))
         };
         let unreported = self.differences.iter().filter(is_unreported);
-        unreported.map(|it| format!("{}: {}", self.name, it.why)).collect()
+        unreported.map(|difference| format!("{}: {}", self.name, difference.why)).collect()
     }
 
-    /// Keeps what Debezium has sent.
-    pub(super) fn record(&self, sent: &Outcome) {
-        let records = sent.records.iter().map(|record| serde_json::to_string(record).unwrap());
-        let stopped = sent.stopped.iter().map(|reason| json!({"stopped": reason}).to_string());
+    /// Writes Debezium's `outcome` to the case's recording.
+    pub(super) fn record(&self, outcome: &Outcome) {
+        let records = outcome.records.iter().map(|record| serde_json::to_string(record).unwrap());
+        let stopped = outcome.stopped.iter().map(|reason| json!({"stopped": reason}).to_string());
         let lines: String = records.chain(stopped).map(|line| line + "\n").collect();
         fs::write(self.recorded(), lines).unwrap();
     }
 
-    /// What is neither as Debezium has it nor as the differences say, each as a line.
-    pub(super) fn surprises(&self, ours: &Outcome) -> Vec<String> {
+    /// Describes each way in which pgoutbox's `actual` outcome deviates from the recording with the differences applied.
+    pub(super) fn surprises(&self, actual: &Outcome) -> Vec<String> {
         let recorded = self.debezium();
-        let (expected, mut surprises) = self.expected(&recorded.records);
-        let mut places: BTreeMap<u64, [Vec<&Sent>; 2]> = BTreeMap::new();
-        for (side, records) in [&expected, &ours.records].into_iter().enumerate() {
-            for record in records {
-                places.entry(record.id).or_default()[side].push(record);
+        let (expected, mut mismatches) = self.expected(&recorded.records);
+
+        // This maps each event ID to its expected records and its actual ones.
+        let mut records_by_id: BTreeMap<u64, (Vec<&Sent>, Vec<&Sent>)> = BTreeMap::new();
+        for record in &expected {
+            records_by_id.entry(record.id).or_default().0.push(record);
+        }
+        for record in &actual.records {
+            records_by_id.entry(record.id).or_default().1.push(record);
+        }
+        for (id, (expected, actual)) in records_by_id {
+            if expected != actual {
+                mismatches.push(format!("{id} is\n{}not\n{}", lines(&actual), lines(&expected)));
             }
         }
-        for (id, [expected, ours]) in places {
-            if expected != ours {
-                surprises.push(format!("{id} is\n{}not\n{}", lines(&ours), lines(&expected)));
-            }
-        }
+
         let order = |records: &[Sent]| records.iter().map(|sent| sent.id).collect::<Vec<_>>();
-        if surprises.is_empty() && order(&expected) != order(&ours.records) {
-            surprises.push(format!("in order {:?}", order(&ours.records)));
+        if mismatches.is_empty() && order(&expected) != order(&actual.records) {
+            mismatches.push(format!("in order {:?}", order(&actual.records)));
         }
-        if let Some(reason) = ours.stopped.as_ref().filter(|_| recorded.stopped.is_none()) {
-            surprises.push(format!("stopped: {reason}"));
+        // pgoutbox may fail only in a case in which Debezium failed too.
+        if recorded.stopped.is_none()
+            && let Some(reason) = &actual.stopped
+        {
+            mismatches.push(format!("stopped: {reason}"));
         }
-        surprises.into_iter().map(|surprise| format!("{}: {surprise}", self.name)).collect()
+        mismatches.into_iter().map(|mismatch| format!("{}: {mismatch}", self.name)).collect()
     }
 
-    /// Debezium's records with the differences, and those of the differences that are none.
+    /// Applies the intended differences to Debezium's `recorded` records. Returns the records that pgoutbox must send, and a
+    /// message for each difference that is obsolete because it changed nothing.
     pub(super) fn expected(&self, recorded: &[Sent]) -> (Vec<Sent>, Vec<String>) {
         let mut records = recorded.to_vec();
-        let mut idle = Vec::new();
+        let mut obsolete = Vec::new();
         for Difference { why, ids, ours, more, less, .. } in &self.differences {
             let before = records.clone();
             records.retain(|record| !less.contains(&record.id));
@@ -177,11 +195,11 @@ impl Case {
             }
             records.extend(more.iter().cloned());
             if records == before {
-                idle.push(format!("no difference any more: {why}"));
+                obsolete.push(format!("no difference any more: {why}"));
             }
         }
         Sent::sort(&mut records);
-        (records, idle)
+        (records, obsolete)
     }
 
     pub(super) fn debezium(&self) -> Outcome {

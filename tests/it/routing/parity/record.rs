@@ -1,37 +1,39 @@
-//! A record as it is compared, and written down: without what is another one in every run.
+//! Normalizes Kafka records for the Debezium parity tests, which compare them and save them as JSON. Normalizing
+//! removes whatever differs from run to run.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::support::Record;
 
-/// One record, as a line of JSON.
+/// A Kafka record whose key, value and header values have the form that [`bytes_to_json`] returns.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Sent {
-    /// The number that the row's id ends with.
+    /// The number that the row's ID ends with.
     pub(super) id: u64,
     topic: String,
-    /// `None` for a record without a key, which goes to any.
+    /// This is `None` for a record without a key, because the producer may choose any partition for it.
     partition: Option<i32>,
     key: Value,
     value: Value,
     headers: Vec<(String, Value)>,
-    /// Milliseconds since 1970; `None` where that is the time of the run.
+    /// Milliseconds since the Unix epoch. This is `None` if the time is not before the test run, and so is not reproducible.
     timestamp: Option<i64>,
 }
 
-/// All of one relay for one case.
+/// The result of running Debezium or pgoutbox on one test case.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Outcome {
     pub(super) records: Vec<Sent>,
-    /// Why it went no further, where it did not.
+    /// The error that kept it from delivering all rows, if there was one.
     pub(super) stopped: Option<String>,
 }
 
 impl Sent {
-    /// `None` for what came of no row: heartbeats, say. The run began at `begin`, in milliseconds.
-    pub(super) fn new(record: &Record, begin: i64) -> Option<Self> {
+    /// Normalizes `record`, or returns `None` if it has no event ID, as is the case for a heartbeat. `run_start_ms` is the
+    /// Unix time at which the test run began.
+    pub(super) fn new(record: &Record, run_start_ms: i64) -> Option<Self> {
         let headers = record.headers.iter().map(|(name, value)| match name.as_str() {
             "__debezium.context.runId" => (name.clone(), json!("of this run")),
             _ => (name.clone(), readable(value.as_deref())),
@@ -43,20 +45,20 @@ impl Sent {
             key: readable(record.key.as_deref()),
             value: readable(record.value.as_deref()),
             headers: headers.collect(),
-            timestamp: record.timestamp.filter(|time| *time < begin),
+            timestamp: record.timestamp.filter(|time| *time < run_start_ms),
         })
     }
 
-    /// In their partitions' order, which is no order where there is no key.
+    /// Sorts by topic and partition, keeping the order within a partition. Records without a key have none, and sort by ID.
     pub(super) fn sort(records: &mut [Self]) {
-        records.sort_by_key(|sent| {
-            let id = if sent.partition.is_none() { sent.id } else { 0 };
-            (sent.topic.clone(), sent.partition, id)
+        records.sort_by_key(|record| {
+            let id = if record.partition.is_none() { record.id } else { 0 };
+            (record.topic.clone(), record.partition, id)
         });
     }
 }
 
-/// Text as text, and everything else in hexadecimal.
+/// Returns null for `None`, a string for UTF-8 text without NUL characters, and otherwise `{"hex": "…"}`.
 fn readable(bytes: Option<&[u8]>) -> Value {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     bytes.map_or(Value::Null, |bytes| match std::str::from_utf8(bytes) {
@@ -65,7 +67,7 @@ fn readable(bytes: Option<&[u8]>) -> Value {
     })
 }
 
-/// A converter may have put quotes or more around the id.
+/// Parses the last run of digits in `id`. A Kafka Connect converter may have wrapped the ID in quotes or in JSON.
 fn number_of(id: &str) -> Option<u64> {
     let id = id.trim_end_matches(|c: char| !c.is_ascii_digit());
     id.rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()

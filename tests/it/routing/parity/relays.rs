@@ -1,5 +1,5 @@
-//! The two that are compared. Each sends what waits in the slots, and says of each connector why it
-//! stopped, if it did.
+//! Runs Debezium and pgoutbox for the parity tests. Each runner delivers the rows that the prepared cases have already
+//! written. It returns one entry per case: the error that stopped delivery, or `None` if all rows were delivered.
 
 use std::fs;
 use std::process::Command;
@@ -13,75 +13,86 @@ use tokio::runtime::Handle;
 use super::stage::{Scene, Stage};
 use crate::support::{KafkaConnect, Relay, Settings, run_to_end};
 
-/// Debezium, all connectors in one Kafka Connect.
-pub(super) async fn debezium(stage: &Stage, scenes: &[Scene]) -> Vec<Option<String>> {
-    let connectors: Vec<&Value> = scenes.iter().map(|scene| &scene.connector).collect();
-    let connect = KafkaConnect::start(&stage.brokers(), &connectors).await;
-    let mut stops = Vec::new();
-    for scene in scenes {
-        stops.push(connect.wait_sent(&scene.name, scene.last.0).await);
+/// Runs the Debezium connectors of all cases in one Kafka Connect worker.
+pub(super) async fn debezium(fixture: &Stage, cases: &[Scene]) -> Vec<Option<String>> {
+    let connectors: Vec<&Value> = cases.iter().map(|case| &case.connector).collect();
+    let connect = KafkaConnect::start(&fixture.brokers(), &connectors).await;
+    let mut failures = Vec::new();
+    for case in cases {
+        failures.push(connect.wait_sent(&case.name, case.last_statement_start).await);
     }
-    stops
+    failures
 }
 
-/// A relay for each connector, with what `import` makes of that.
-pub(super) async fn pgoutbox(stage: &Stage, scenes: &[Scene]) -> Vec<Option<String>> {
-    let relay = |scene: &Scene| {
-        let connector = scene.connector.clone();
-        let end = scene.last.1;
-        let brokers = stage.brokers();
-        let mode = stage.mode();
-        let admin_url = stage.database.admin_url();
-        // A thread each: `import` and `init` are waited for.
+/// Runs one relay per case concurrently, each with the configuration that `pgoutbox import` derives from its connector.
+pub(super) async fn pgoutbox(fixture: &Stage, cases: &[Scene]) -> Vec<Option<String>> {
+    let spawn_relay = |case: &Scene| {
+        let connector = case.connector.clone();
+        let end = case.last_statement_end;
+        let brokers = fixture.brokers();
+        let mode = fixture.mode();
+        let admin_url = fixture.database.admin_url();
+        // Each relay needs its own thread, because the calls of `import` and `init` block.
         tokio::task::spawn_blocking(move || {
             let settings = imported(&connector, &brokers, mode);
             Handle::current().block_on(relay(&settings, &admin_url, end))
         })
     };
-    let relays: Vec<_> = scenes.iter().map(relay).collect();
-    let mut stops = Vec::new();
+    let relays: Vec<_> = cases.iter().map(spawn_relay).collect();
+    let mut failures = Vec::new();
     for relay in relays {
-        stops.push(relay.await.unwrap_or_else(|panic| Some(panic.to_string())));
+        failures.push(relay.await.unwrap_or_else(|panic| Some(panic.to_string())));
     }
-    stops
+    failures
 }
 
+/// Runs a relay until it has delivered all rows, whose WAL ends at `end`. If it cannot deliver one, this returns the reason.
 async fn relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<String> {
     {
-        // The first one creates what all share, and two at once get into each other's way.
-        static ONE: Mutex<()> = Mutex::new(());
-        let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+        // The first `init` creates the objects that all relays share, and concurrent runs would conflict.
+        static INIT_LOCK: Mutex<()> = Mutex::new(());
+        let _guard = INIT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         Relay::init(settings, admin_url);
     }
     let mut relay = Relay::start(settings);
+
     let confirmed = |status: &Value| status["confirmed"].as_str()?.parse::<Lsn>().ok();
-    // A poller's position is a counter, which cannot be compared with the WAL.
-    let is_read = |status: &Value| match status["monitor"]["unsent_events"].as_u64() {
-        Some(unsent) => unsent == 0 && status["state"] == "streaming",
-        None => confirmed(status) >= Some(end),
-    };
-    // Where a connector stops, a relay goes on without the event.
-    let stop = |status: &Value| {
-        let obstacle = &status["parked"]["obstacles"][0];
-        // The broker may take a moment to create a topic by itself.
-        let is_missing = obstacle["code"] == "UNKNOWN_TOPIC_OR_PART";
-        let refused = if is_missing { &Value::Null } else { &obstacle["reason"] };
-        let halted = (status["state"] == "halted").then_some(&status["reason"]);
-        halted.or_else(|| Some(refused).filter(|it| it.is_string())).map(Value::to_string)
+    // A polling relay's position is a counter and not an LSN, so use its count of unprocessed rows instead.
+    let is_caught_up = |status: &Value| match status["monitor"]["unsent_events"].as_u64() {
+        Some(unprocessed) => unprocessed == 0 && status["state"] == "streaming",
+        None => confirmed(status).is_some_and(|lsn| lsn >= end),
     };
     let status = relay
         .wait_status("the last row to be confirmed", |status| {
             // On a slow machine, events are parked before the broker has created their topic.
-            let is_sent = is_read(status) && status["parked"]["events"] == 0;
-            is_sent || stop(status).is_some()
+            let is_delivered = is_caught_up(status) && status["parked"]["events"] == 0;
+            is_delivered || delivery_failure(status).is_some()
         })
         .await;
-    // What was sent before may still be on its way.
+
+    // A graceful stop waits for the events that are still in flight.
     relay.terminate().await;
-    stop(&status)
+    delivery_failure(&status)
 }
 
-/// With what the connector does not say, and what is not copied from it.
+/// Returns the reason for which the relay has halted or parked an event, according to its `/status` document. Parking
+/// counts as a failure because a Debezium connector stops at such an event.
+fn delivery_failure(status: &Value) -> Option<String> {
+    if status["state"] == "halted" {
+        return Some(status["reason"].to_string());
+    }
+
+    let parking_cause = &status["parked"]["obstacles"][0];
+    // This error is temporary, because the broker may take a moment to create a topic automatically.
+    if parking_cause["code"] == "UNKNOWN_TOPIC_OR_PART" {
+        return None;
+    }
+    let reason = &parking_cause["reason"];
+    reason.is_string().then(|| reason.to_string())
+}
+
+/// Converts `connector` with `pgoutbox import debezium`. It then fills in the brokers and the source `mode`, which a
+/// connector does not specify, and the password, which the import does not copy.
 pub(super) fn imported(connector: &Value, brokers: &str, mode: &str) -> Settings {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("connector.json");

@@ -1,4 +1,5 @@
-//! The servers that both relays find: each case has a schema, a publication and a slot of its own.
+//! Provides the database and the Kafka broker on which the parity tests run Debezium or pgoutbox. Each test case gets
+//! its own schema, publication and slot.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,10 +12,10 @@ use crate::support::{
     Database, KafkaOptions, PrivateKafka, PrivatePostgres, Reader, Record, Server, Topics,
 };
 
-/// So many cases run side by side: a server has 40 slots for all tests.
+/// Each running case needs a slot, and the shared server has only 40 for all tests.
 const AT_ONCE: usize = 14;
 
-/// What most cases have, as Debezium's documentation has it; and ids that are easy to write and to read.
+/// Creates the outbox table of Debezium's documentation, and a function `id(n)` that returns a UUID ending in `n`.
 const TABLES: &str = "
     CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255), aggregateid varchar(255),
                          type varchar(255), payload jsonb);
@@ -24,17 +25,20 @@ const TABLES: &str = "
 pub(super) struct Stage {
     pub(super) database: Database,
     kafka: PrivateKafka,
-    /// Of its own, if the tables are to be polled.
+    /// The private server without logical replication, if the relays poll. With `None`, they stream from the shared server.
     polled: Option<PrivatePostgres>,
 }
 
-/// A case whose rows are written and wait in its slot.
+/// A case whose rows are committed and ready to be delivered.
 #[derive(Clone, Debug)]
 pub(super) struct Scene {
     pub(super) name: String,
+    /// The complete configuration of the case's Debezium connector.
     pub(super) connector: Value,
-    /// Where the WAL of its last statement begins, and where it ends.
-    pub(super) last: (Lsn, Lsn),
+    /// The end of the WAL before the case's last statement ran.
+    pub(super) last_statement_start: Lsn,
+    /// The end of the WAL after the case's last statement committed.
+    pub(super) last_statement_end: Lsn,
 }
 
 impl Stage {
@@ -43,14 +47,14 @@ impl Stage {
         Self { database, kafka: kafka().await, polled: None }
     }
 
-    /// On a server that has no logical replication.
+    /// Starts a fixture on a server without logical replication, whose tables must be polled.
     pub(super) async fn without_wal(server: Server) -> Self {
         let postgres = PrivatePostgres::start(server, &[("wal_level", "replica")]).await;
         let database = Database::create_on(&postgres.cluster(), "parity").await;
         Self { database, kafka: kafka().await, polled: Some(postgres) }
     }
 
-    /// The `mode` of its relays.
+    /// Returns the value of `source.postgres.mode` for this fixture's relays.
     pub(super) fn mode(&self) -> &'static str {
         if self.polled.is_some() { "table" } else { "wal" }
     }
@@ -59,32 +63,37 @@ impl Stage {
         self.kafka.brokers()
     }
 
-    /// Writes the rows of each case, and lets `relays` send them; they say why they stopped, if they did.
+    /// Writes the rows of each case, has `runner` deliver them, and returns each case's records and failure.
+    ///
+    /// `runner` is called with one group of cases at a time. For each of them, it returns an error, or `None` on success.
     pub(super) async fn play(
         &self,
         cases: &[Case],
-        relays: impl AsyncFn(&Self, &[Scene]) -> Vec<Option<String>>,
+        runner: impl AsyncFn(&Self, &[Scene]) -> Vec<Option<String>>,
     ) -> Vec<Outcome> {
-        let begin = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
-        let begin = i64::try_from(begin).unwrap();
-        let mut stops = Vec::new();
+        let run_start_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
+        let run_start_ms = i64::try_from(run_start_ms).unwrap();
+        let mut failures = Vec::new();
         for group in cases.chunks(AT_ONCE) {
-            let mut scenes = Vec::new();
+            let mut prepared = Vec::new();
             for case in group {
-                scenes.push(self.set(case).await);
+                prepared.push(self.set(case).await);
             }
-            stops.extend(relays(self, &scenes).await);
+            failures.extend(runner(self, &prepared).await);
             self.database.drop_slots().await;
         }
+
+        // The empty prefix selects every topic of the broker.
         let mut reader = Reader::new(&Topics::named(&self.brokers(), ""));
         let records = reader.read_to_end();
-        let outcome = |(case, stopped): (&Case, _)| Outcome {
-            records: records_of(&case.name, records, begin),
-            stopped,
+        let outcome = |(case, failure): (&Case, _)| Outcome {
+            records: records_of(&case.name, records, run_start_ms),
+            stopped: failure,
         };
-        cases.iter().zip(stops).map(outcome).collect()
+        cases.iter().zip(failures).map(outcome).collect()
     }
 
+    /// Creates the case's schema and publication, and its slot or status column, and then writes its rows.
     async fn set(&self, case: &Case) -> Scene {
         let name = &case.name;
         let slot = self.slot(&case.name);
@@ -96,26 +105,29 @@ impl Stage {
         }
         sql.run(&format!("GRANT USAGE ON SCHEMA {name} TO PUBLIC")).await;
         sql.run(&format!("GRANT SELECT ON ALL TABLES IN SCHEMA {name} TO PUBLIC")).await;
-        let reads = match self.polled {
+
+        let prepare_source = match self.polled {
             Some(_) => "ALTER TABLE outbox ADD IF NOT EXISTS processed_at timestamptz".to_owned(),
             None => format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')"),
         };
-        sql.run(&reads).await;
-        let mut last = (Lsn::ZERO, Lsn::ZERO);
+        sql.run(&prepare_source).await;
+
+        let mut last_statement_start = Lsn::ZERO;
         for statement in &case.rows {
-            last.0 = self.database.wal_end().await;
+            last_statement_start = self.database.wal_end().await;
             sql.run(statement).await;
         }
-        last.1 = self.database.wal_end().await;
-        Scene { name: name.clone(), connector: case.connector(self.place(&slot)), last }
+        let last_statement_end = self.database.wal_end().await;
+        let connector = case.connector(self.place(&slot));
+        Scene { name: name.clone(), connector, last_statement_start, last_statement_end }
     }
 
-    /// Slots are the server's, so their names begin with that of the database.
+    /// Returns the name of a case's slot. It starts with the database name, because slot names are server-wide.
     fn slot(&self, case: &str) -> String {
         format!("{}_{case}", self.database.name())
     }
 
-    /// The connector's settings that say where the database is.
+    /// Returns the connector settings that name the database, the login and the slot.
     fn place(&self, slot: &str) -> Value {
         let relay: tokio_postgres::Config = self.database.relay_url().parse().unwrap();
         json!({
@@ -129,17 +141,18 @@ impl Stage {
     }
 }
 
-/// The topics' names are the connectors' own, so the broker cannot be shared with other tests.
+/// Starts a private broker. The connectors' topic names have no per-test prefix, so other tests cannot share it.
 async fn kafka() -> PrivateKafka {
     let properties = [("auto.create.topics.enable", "true"), ("num.partitions", "6")];
     let properties = properties.map(|(name, value)| (name, value.to_owned())).to_vec();
     PrivateKafka::start(&KafkaOptions { properties, ..Default::default() }).await
 }
 
-/// Those in topics that have the case's name between two dots.
-fn records_of(case: &str, records: &[Record], begin: i64) -> Vec<Sent> {
-    let ours = records.iter().filter(|record| record.topic.split('.').any(|part| part == case));
-    let mut sent: Vec<Sent> = ours.filter_map(|record| Sent::new(record, begin)).collect();
-    Sent::sort(&mut sent);
-    sent
+/// Returns the normalized and sorted records of those topics whose names have `case` as a dot-separated part.
+fn records_of(case: &str, records: &[Record], run_start_ms: i64) -> Vec<Sent> {
+    let matching = records.iter().filter(|record| record.topic.split('.').any(|part| part == case));
+    let mut normalized: Vec<Sent> =
+        matching.filter_map(|record| Sent::new(record, run_start_ms)).collect();
+    Sent::sort(&mut normalized);
+    normalized
 }

@@ -1,4 +1,5 @@
-//! `verify --migration` on Debezium's recorded records: it must report exactly those that the case lists as different.
+//! Checks `pgoutbox verify --migration` for the parity tests. It writes Debezium's recorded records to Kafka, and the
+//! command must then count as different exactly those that the case lists as different.
 
 use std::time::Duration;
 
@@ -12,44 +13,58 @@ use super::relays::imported;
 use super::stage::{Scene, Stage};
 use crate::admin::verify::verify;
 
-/// Returns the wrong verdict of each scene, if it has one.
+/// Returns one entry per prepared case: what is wrong with the command's report, or `None` if it is correct.
 pub(super) async fn verdicts(
     cases: &[Case],
-    stage: &Stage,
-    scenes: &[Scene],
+    fixture: &Stage,
+    prepared_cases: &[Scene],
 ) -> Vec<Option<String>> {
-    let mut verdicts = Vec::new();
-    for scene in scenes {
-        let case = cases.iter().find(|case| case.name == scene.name).unwrap();
-        verdicts.push(verdict(case, stage, scene).await);
+    let mut failures = Vec::new();
+    for prepared in prepared_cases {
+        let case = cases.iter().find(|case| case.name == prepared.name).unwrap();
+        failures.push(verdict(case, fixture, prepared).await);
     }
-    verdicts
+    failures
 }
 
-async fn verdict(case: &Case, stage: &Stage, scene: &Scene) -> Option<String> {
+/// Runs the command for one case, and returns what is wrong with its report, if anything.
+async fn verdict(case: &Case, fixture: &Stage, prepared: &Scene) -> Option<String> {
     let recorded = case.debezium().records;
-    let ours: Vec<Value> =
-        case.expected(&recorded).0.iter().map(|it| compared(json!(it))).collect();
-    let theirs: Vec<Value> = recorded.iter().map(|it| json!(it)).collect();
-    if theirs.is_empty() {
+    let (expected, _) = case.expected(&recorded);
+    let pgoutbox_records: Vec<Value> =
+        expected.iter().map(|record| compared(json!(record))).collect();
+    let debezium_records: Vec<Value> = recorded.iter().map(|it| json!(it)).collect();
+    if debezium_records.is_empty() {
         return None;
     }
-    produce(&stage.brokers(), &theirs);
-    // Whether pgoutbox sends an event at all is not the command's question.
-    let sent = theirs.iter().filter(|it| ours.iter().any(|ours| ours["id"] == it["id"]));
-    let different = sent.filter(|it| !ours.contains(&compared((*it).clone()))).count();
-    let settings = imported(&scene.connector, &stage.brokers(), stage.mode());
+    produce(&fixture.brokers(), &debezium_records);
+
+    // Count only the events that both send, because the command does not judge whether pgoutbox would send an event.
+    let mut different = 0;
+    for record in &debezium_records {
+        let is_sent_by_both = pgoutbox_records.iter().any(|other| other["id"] == record["id"]);
+        if is_sent_by_both && !pgoutbox_records.contains(&compared(record.clone())) {
+            different += 1;
+        }
+    }
+
+    let settings = imported(&prepared.connector, &fixture.brokers(), fixture.mode());
     let (_, report) = verify(&settings, &["--migration"]);
     let count = |name: &str| usize::try_from(report[name].as_u64().unwrap()).unwrap();
-    if (count("different"), count("with_row") + count("without_row")) != (different, theirs.len()) {
-        return Some(format!("{different} of {} differ, but: {report}", theirs.len()));
+    // The report counts each record that it examined by whether its row still exists.
+    let examined = count("with_row") + count("without_row");
+    if count("different") != different || examined != debezium_records.len() {
+        return Some(format!("{different} of {} differ, but: {report}", debezium_records.len()));
     }
-    stage.database.sql().run(&format!("TRUNCATE {}.outbox", case.name)).await;
-    let (is_good, report) = verify(&settings, &["--migration"]);
-    (different == 0 && !is_good).then(|| format!("without rows: {report}"))
+
+    // A case without differences must also pass after its rows are deleted.
+    fixture.database.sql().run(&format!("TRUNCATE {}.outbox", case.name)).await;
+    let (passed, report) = verify(&settings, &["--migration"]);
+    (different == 0 && !passed).then(|| format!("without rows: {report}"))
 }
 
-/// The parts of a record that the command compares.
+/// Reduces `record` to what the command compares, which excludes the timestamp, Debezium's context headers and the order
+/// of the headers. Each header is a pair of a name and a value.
 fn compared(mut record: Value) -> Value {
     record["timestamp"].take();
     let headers = record["headers"].as_array_mut().unwrap();
@@ -58,17 +73,16 @@ fn compared(mut record: Value) -> Value {
     record
 }
 
+/// Writes recorded `records` to their Kafka topics and partitions.
 fn produce(brokers: &str, records: &[Value]) {
     let producer: BaseProducer =
         ClientConfig::new().set("bootstrap.servers", brokers).create().unwrap();
     for record in records {
-        let headers = record["headers"].as_array().unwrap().iter();
-        let headers = headers.fold(OwnedHeaders::new(), |all, header| {
-            all.insert(Header {
-                key: header[0].as_str().unwrap(),
-                value: bytes(&header[1]).as_ref(),
-            })
-        });
+        let mut headers = OwnedHeaders::new();
+        for header in record["headers"].as_array().unwrap() {
+            let name = header[0].as_str().unwrap();
+            headers = headers.insert(Header { key: name, value: bytes(&header[1]).as_ref() });
+        }
         let key = bytes(&record["key"]);
         let value = bytes(&record["value"]);
         let record = BaseRecord {
@@ -82,6 +96,7 @@ fn produce(brokers: &str, records: &[Value]) {
     producer.flush(Duration::from_secs(60)).unwrap();
 }
 
+/// Decodes a recorded key, value or header value, which is a string or `{"hex": "…"}`. Null becomes `None`.
 pub(super) fn bytes(recorded: &Value) -> Option<Vec<u8>> {
     let Some(hex) = recorded["hex"].as_str() else { return recorded.as_str().map(Vec::from) };
     let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
