@@ -1,4 +1,4 @@
-//! Status, alerts and the web UI.
+//! Tests what a relay shows to operators: its status, its alerts and its web UI, including TLS and HTTP proxies.
 
 pub(crate) mod alerts;
 pub(crate) mod status;

@@ -1,4 +1,5 @@
-//! Payloads behind the id of their schema, which a real registry gives.
+//! Tests a route's `schema` setting with a real registry. The relay looks up the schema's ID, and puts it before the
+//! unchanged payload in Confluent's wire format.
 
 use serde_json::{Value, json};
 
@@ -13,17 +14,17 @@ pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
     server: Server,
     registry: PrivateRegistry,
 ) {
-    let first = registry.register("order", "AVRO", &record("a")).await;
+    let first_version_id = registry.register("order", "AVRO", &record("a")).await;
     registry.register("order", "AVRO", &record("a_b")).await;
     let messages = r#"syntax = "proto3"; message A { string a = 1; } message B { string b = 1; }"#;
-    let protobuf = registry.register("payment", "PROTOBUF", messages).await;
+    let protobuf_id = registry.register("payment", "PROTOBUF", messages).await;
 
     let database = Database::create(server, "schema").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "schema");
     let proxy = Proxy::start(registry.port()).await;
     let url = PrivateRegistry::url(proxy.port());
-    let route = |word: &str, schema: Value| json!({"match": {"aggregate_type": word}, "topic": topics.name(word), "schema": schema});
+    let route = |aggregate_type: &str, schema: Value| json!({"match": {"aggregate_type": aggregate_type}, "topic": topics.name(aggregate_type), "schema": schema});
     let settings = Settings::new(&database, &topics).with(
         "routes",
         json!([
@@ -33,14 +34,17 @@ pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
     );
     Relay::init(&settings, &database.admin_url());
 
+    // With an unknown subject, `run` exits with code 1 and `check` reports an error.
     let unknown = settings.clone().with("routes.0.schema.subject", "orders");
-    let words = ["no version `1` of subject `orders`"];
-    Refusal::of(&unknown, &[]).await.says(1, &words);
-    check(&unknown).await.fix("error", &words);
+    let expected_text = ["no version `1` of subject `orders`"];
+    Refusal::of(&unknown, &[]).await.says(1, &expected_text);
+    check(&unknown).await.fix("error", &expected_text);
+
+    // For a route that names no version, `check` suggests setting the current one.
     let fix = check(&settings).await.fix("ok", &["version 1 of subject `payment`", "the latest"]);
     assert!(fix.contains("`version: 1`"), "{fix}");
 
-    // One that is away is waited for.
+    // The relay waits at startup while the registry is unavailable.
     proxy.cut();
     let mut relay = Relay::start(&settings);
     database.insert("order", "1", 1).await;
@@ -49,7 +53,7 @@ pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
     proxy.resume();
     relay.wait_state("streaming").await;
 
-    // Once the ids are known, the registry may go.
+    // Once the relay has the IDs, it no longer needs the registry.
     drop(registry);
     database.insert("payment", "1", 2).await;
     database
@@ -60,16 +64,21 @@ pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
     let mut records = reader.read_count(3).to_vec();
     records.sort_by_key(|record| (record.topic.clone(), record.offset));
     let values: Vec<_> = records.into_iter().map(|record| record.value).collect();
+
+    // The wire format is a zero byte, the schema ID, Protobuf's message indexes if any, and the payload.
     let framed = |id: u32, index: &[u8], payload: &str| {
         Some([&[0], &id.to_be_bytes()[..], index, payload.as_bytes()].concat())
     };
-    // Protobuf's own numbers: one place, the second.
-    let expected =
-        [framed(first, &[], "{\"n\": 1}"), framed(protobuf, &[2, 2], "{\"n\": 2}"), None];
+    // `[2, 2]` is the index list `[1]` in zigzag encoding: its length, then its element. A NULL payload gets no prefix.
+    let expected = [
+        framed(first_version_id, &[], "{\"n\": 1}"),
+        framed(protobuf_id, &[2, 2], "{\"n\": 2}"),
+        None,
+    ];
     assert_eq!(values, expected);
 }
 
-/// An Avro schema with one field.
+/// Returns an Avro record schema with one string field.
 fn record(field: &str) -> String {
     let fields = json!([{"name": field, "type": "string", "default": ""}]);
     json!({"type": "record", "name": "Order", "fields": fields}).to_string()

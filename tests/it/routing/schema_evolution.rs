@@ -1,4 +1,7 @@
-//! Schemas that change while the relay runs.
+//! Tests schemas that change in the registry while the relay runs.
+//!
+//! When an event does not match the latest known schema, the relay *refreshes* the subject from the registry. With Avro,
+//! it can also *fall back* to an older version that the event matches.
 
 use std::collections::HashMap;
 
@@ -16,7 +19,7 @@ on_postgres!(
     subjects_load_at_first_use_among_thousands
 );
 
-/// `n`, and an optional member with this name.
+/// Returns an Avro record schema with the integer field `n` and an optional integer field named `member`.
 fn record(member: &str) -> Value {
     let optional = json!({"name": member, "type": ["null", "int"], "default": null});
     json!({"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}, optional]})
@@ -28,29 +31,39 @@ async fn outbox(server: Server) -> Database {
     database
 }
 
-/// Events with these numbers on 4 keys. `member` is an SQL expression for the name of their second member.
-async fn write(database: &Database, kind: &str, numbers: std::ops::Range<u8>, member: &str) {
+/// Inserts one event for each of `numbers`, spread over four keys. Its payload has the number as `n`, and a second member
+/// with the value 1. `member` is an SQL expression for the name of that member.
+async fn write(
+    database: &Database,
+    aggregate_type: &str,
+    numbers: std::ops::Range<u8>,
+    member: &str,
+) {
     let sql = format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-         SELECT '{kind}', n % 4, 'x', jsonb_build_object('n', n, {member}, 1) FROM generate_series({}, {}) AS n",
+         SELECT '{aggregate_type}', n % 4, 'x', jsonb_build_object('n', n, {member}, 1) FROM generate_series({}, {}) AS n",
         numbers.start, numbers.end - 1
     );
     database.sql().run(&sql).await;
 }
 
-/// The schema ID of each event's number, which must be below 64. It checks the order of each key.
+/// Reads `count` records, checks the order within each key, and maps each event's number to its schema ID. The numbers
+/// must be below 64, so that Avro encodes them in one byte.
 fn read(topics: &Topics, count: usize) -> HashMap<u8, u32> {
     let mut ids = HashMap::new();
-    let mut newest = HashMap::new();
+    let mut newest_by_key = HashMap::new();
     for record in Reader::new(topics).read_count(count) {
-        let [0, a, b, c, d, number, 2, 2] = record.value.as_deref().unwrap()[..] else {
+        // A value is a zero byte, the four bytes of the schema ID, `n`, union branch 1 and the value 1. Avro's zigzag encoding
+        // doubles the last three.
+        let [0, a, b, c, d, doubled_number, 2, 2] = record.value.as_deref().unwrap()[..] else {
             panic!("{record:?}")
         };
+        let previous = newest_by_key.insert(record.key.clone(), doubled_number);
         assert!(
-            newest.insert(record.key.clone(), number) < Some(number),
-            "{number} was overtaken or repeated"
+            previous.is_none_or(|earlier| earlier < doubled_number),
+            "{doubled_number} was overtaken or repeated"
         );
-        ids.insert(number / 2, u32::from_be_bytes([a, b, c, d]));
+        ids.insert(doubled_number / 2, u32::from_be_bytes([a, b, c, d]));
     }
     ids
 }
@@ -60,14 +73,15 @@ fn assert_nothing_was_rejected(relay: &mut Relay) {
     assert!(!log.contains("cannot be delivered") && !log.contains("dropped"), "{log}");
 }
 
-/// The test in `real_registry.rs` runs this scenario.
+/// Old and new instances of an application write events at the same time, with the members `fax` and `mail`
+/// respectively. The test in `real_registry.rs` runs this scenario.
 pub(super) async fn a_rolling_deployment_rejects_nothing(
     server: Server,
     registry: &PrivateRegistry,
 ) {
     let topics = Topics::new(&kafka_brokers(), "rolling");
     topics.create("order", 1, 1, &[]).await;
-    let old = registry.register("rolling", "AVRO", &record("fax").to_string()).await;
+    let old_id = registry.register("rolling", "AVRO", &record("fax").to_string()).await;
     let database = outbox(server).await;
     let avro =
         json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "rolling"}});
@@ -76,16 +90,18 @@ pub(super) async fn a_rolling_deployment_rejects_nothing(
         .with("routes.0.refused", "drop");
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
-    let new = registry.register("rolling", "AVRO", &record("mail").to_string()).await;
+
+    let new_id = registry.register("rolling", "AVRO", &record("mail").to_string()).await;
     let mixed = "CASE n % 3 WHEN 0 THEN 'mail' ELSE 'fax' END";
     write(&database, "order", 0..30, mixed).await;
     Relay::follow(&settings, "pgoutbox wait");
     relay.terminate().await;
     assert_nothing_was_rejected(&mut relay);
 
+    // A restarted relay falls back to the old version too. Of its 30 events, 20 have `fax`.
     let relay = Relay::streaming(&settings).await;
     write(&database, "order", 30..60, mixed).await;
-    let expected = (0..60).map(|n| (n, if n % 3 == 0 { new } else { old }));
+    let expected = (0..60).map(|n| (n, if n % 3 == 0 { new_id } else { old_id }));
     assert_eq!(read(&topics, 60), expected.collect());
     let fallbacks = async || relay.counter("pgoutbox_schema_fallbacks_total", &[]).await;
     wait_until("the fallbacks", async || (fallbacks().await == 20.0).then_some(())).await;
@@ -104,10 +120,13 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
         .with("source.postgres.window.events", 10);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
+    // Every tenth event matches no version, and is dropped after a refresh has found none.
     let some_invalid = "CASE n % 10 WHEN 0 THEN 'unknown' ELSE 'fax' END";
     write(&database, "order", 0..20, some_invalid).await;
     assert_eq!(read(&topics, 18).len(), 18);
 
+    // While the registry is down, the invalid events are dropped when their wait for a refresh times out.
     registry.set_down(true);
     write(&database, "order", 20..40, some_invalid).await;
     assert_eq!(read(&topics, 36).len(), 36);
@@ -115,7 +134,9 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
     relay.wait_status("the warning", is_stale).await;
     registry.set_down(false);
     relay.wait_status("the end of the warning", |it| !is_stale(it)).await;
+
     assert_eq!(relay.counter("pgoutbox_events_dropped_total", &["refused"]).await, 4.0);
+    // The table has no pages, so no event was ever parked.
     let parked = "SELECT pg_relation_size('pgoutbox.parked')";
     assert_eq!(database.sql().value(parked).await.unwrap(), "0");
 }
@@ -123,8 +144,9 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
 async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used(server: Server) {
     let registry = MockRegistry::start().await;
     let database = outbox(server).await;
-    let register =
-        |most| registry.register("order", "JSON", &json!({"properties": {"n": {"maximum": most}}}));
+    let register = |maximum| {
+        registry.register("order", "JSON", &json!({"properties": {"n": {"maximum": maximum}}}))
+    };
     register(100);
     register(10);
     let route = json!([{"json_schema": {"registry": registry.url, "subject": "order"}}]);
@@ -132,16 +154,20 @@ async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used
         Settings::stdout(&database).with("routes", route).with("source.postgres.window.events", 4);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
+    // Event 20 matches only the older version, so it is parked, and event 1 waits behind it.
     for (key, n) in [("a", 20), ("a", 1), ("b", 2)] {
         database.insert("order", key, n).await;
     }
     database.wait_parked([20, 1]).await;
+
     register(30);
-    // Its refresh finds the version, long before the parked event's backoff ends.
+    // Event 25 triggers a refresh, which finds the new version long before the parked event's backoff ends.
     database.insert("order", "c", 25).await;
     database.wait_parked([]).await;
-    let payloads =
-        Vec::from_iter(relay.wait_printed(4).await.into_iter().map(|mut it| it["payload"].take()));
+    let printed = relay.wait_printed(4).await;
+    let payloads = Vec::from_iter(printed.into_iter().map(|mut event| event["payload"].take()));
+    // Event 25 has its own key, so its position among the others is not fixed.
     assert_eq!(
         Vec::from_iter(payloads.iter().filter(|it| **it != r#"{"n": 25}"#)),
         [r#"{"n": 2}"#, r#"{"n": 20}"#, r#"{"n": 1}"#]
@@ -159,6 +185,8 @@ async fn deleting_an_incompatible_version_restores_the_fallbacks(server: Server)
     let settings = Settings::stdout(&database).with("routes", route);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
+    // The latest version is the incompatible array. Once it is deleted, the event can fall back to the first.
     registry.delete_latest("order");
     write(&database, "order", 0..1, "'fax'").await;
     assert_eq!(relay.wait_printed(1).await.len(), 1);
@@ -176,12 +204,14 @@ async fn subjects_load_at_first_use_among_thousands(server: Server) {
     let settings = Settings::new(&database, &topics).with("routes.0.avro", avro);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
     let id = registry.register(&topics.name("refund-value"), "AVRO", &record("fax"));
     write(&database, "refund", 0..8, "'fax'").await;
     assert_eq!(read(&topics, 8), (0..8).map(|n| (n, id)).collect());
     relay.terminate().await;
     assert_nothing_was_rejected(&mut relay);
 
+    // A resend loads the subject too. Key 0 has two of the eight events.
     let _relay = Relay::streaming(&settings).await;
     tokio::task::block_in_place(|| Relay::follow(&settings, "pgoutbox resend --key 0"));
     assert_eq!(Reader::new(&topics).read_to_end().len(), 10);

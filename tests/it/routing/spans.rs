@@ -1,4 +1,5 @@
-//! Trace propagation and span export. The writer and the consumer use the OpenTelemetry SDK.
+//! Tests that the relay propagates a row's trace context to the record, and exports its own spans over OTLP. The
+//! simulated writer and consumer use the OpenTelemetry SDK.
 
 use std::collections::HashMap;
 
@@ -27,8 +28,10 @@ on_postgres!(
     a_span_is_named_without_its_key_and_counted_if_rejected
 );
 
+/// The start of an `INSERT` statement. A test appends the expression for the `trace` column.
 const INSERT: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type, trace) SELECT 'order', 'k', 'x',";
+/// A W3C `traceparent` without its flags. A test appends `-01` for a sampled trace, or `-00` for an unsampled one.
 const IDS: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331";
 
 async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
@@ -42,6 +45,7 @@ async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
     assert_one_child(request.body(), &writer);
 }
 
+/// Runs a Go program built on the OpenTelemetry Collector's receiver. It prints `ready`, and then each request in Base64.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it needs Go: make test-collector"]
 async fn the_collectors_receiver_accepts_the_spans() {
@@ -53,13 +57,17 @@ async fn the_collectors_receiver_accepts_the_spans() {
     collector.wait_ready(async |log: &str| log.contains("ready")).await;
     let (writer, _relay, _database) =
         relay_traced_events(Server::Oldest, &format!("http://{address}"), "gzip").await;
-    let line =
-        wait_until("a span", async || collector.output().1.lines().nth(1).map(str::to_owned)).await;
+    let line = wait_until("a span", async || {
+        let (_, output) = collector.output();
+        output.lines().nth(1).map(str::to_owned)
+    })
+    .await;
     assert_one_child(&base64::prelude::BASE64_STANDARD.decode(line).unwrap(), &writer);
 }
 
 async fn a_hanging_collector_costs_only_spans(server: Server) {
     let (database, topics, settings) = set_up(server).await;
+    // This listener never answers, and the span queue is so small that most of the 100 spans overflow it.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let environment = [
@@ -68,6 +76,7 @@ async fn a_hanging_collector_costs_only_spans(server: Server) {
         ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "1"),
     ];
     let mut relay = Relay::start_with(&settings, &[], &environment);
+
     database.sql().run(&format!("{INSERT} '{IDS}-01' FROM generate_series(1, 100)")).await;
     Reader::new(&topics).read_count(100);
     wait_until("dropped spans", async || {
@@ -78,7 +87,7 @@ async fn a_hanging_collector_costs_only_spans(server: Server) {
 }
 
 async fn a_span_is_named_without_its_key_and_counted_if_rejected(server: Server) {
-    // A partial success with one rejected span.
+    // The response is the Protobuf encoding of an OTLP partial success, with one rejected span and the message "too old".
     let collector = MockCollector::answering("\x0a\x0b\x08\x01\x12\x07too old").await;
     let (database, topics, settings) = set_up(server).await;
     topics.create("k", 1, 1, &[]).await;
@@ -92,6 +101,7 @@ async fn a_span_is_named_without_its_key_and_counted_if_rejected(server: Server)
     ];
     let mut relay =
         Relay::start_with(&settings.with("routes.0.topic", &*template), &[], &environment);
+
     database.sql().run(&format!("{INSERT} '{IDS}-01'")).await;
     relay.wait_for_log(&["the collector rejected 1 span: too old"]).await;
     assert_eq!(relay.counter("pgoutbox_spans_total", &["failed"]).await, 1.0);
@@ -112,7 +122,9 @@ async fn set_up(server: Server) -> (Database, Topics, Settings) {
     (database, topics, settings)
 }
 
-/// Sends events with a malformed, an unsampled and a sampled context. Returns the context of the last one's writer.
+/// Relays three events, with a malformed, an unsampled and a sampled trace context, and checks their headers. The relay
+/// exports its spans to `url`. Returns the span context of the last event's writer, and the relay and database, which the
+/// caller must keep alive.
 async fn relay_traced_events(
     server: Server,
     url: &str,
@@ -128,6 +140,7 @@ async fn relay_traced_events(
         .sql()
         .run(&format!("{INSERT} unnest(ARRAY['00-nonsense', '{IDS}-00', '{}'])", json!(carrier)))
         .await;
+
     let environment = [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", url),
         ("OTEL_EXPORTER_OTLP_HEADERS", "token=t"),
@@ -136,11 +149,14 @@ async fn relay_traced_events(
         ("OTEL_BSP_SCHEDULE_DELAY", "200"),
     ];
     let relay = Relay::start_with(&settings, &[], &environment);
+
     let records = Reader::new(&topics).read_count(3).to_vec();
     assert_eq!(
         (records[0].header("traceparent"), records[2].header("baggage")),
         (None, Some("a=1"))
     );
+
+    // A consumer that extracts the header joins the writer's trace.
     let received = HashMap::from([(
         "traceparent".to_owned(),
         records[2].header("traceparent").unwrap().to_owned(),
@@ -151,6 +167,7 @@ async fn relay_traced_events(
     (writer, relay, database)
 }
 
+/// Asserts that the body of an OTLP `request` has exactly one span: the relay's send span, as a child of `writer`.
 fn assert_one_child(request: &[u8], writer: &SpanContext) {
     let exported = TracesData::decode(request).unwrap().resource_spans.remove(0);
     assert!(format!("{:?}", exported.resource).contains("shop-relay"));

@@ -1,4 +1,4 @@
-//! Local schemas in a relay and in `config test`.
+//! Tests the validation of payloads against local schema files, in a running relay and in `pgoutbox config test`.
 
 use std::fs;
 
@@ -23,6 +23,8 @@ async fn an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected(se
         .with_short_waits();
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
+    // The first event exceeds the maximum, and the second waits behind it.
     for (key, n) in [("a", 987_654_321), ("a", 2), ("b", 3)] {
         database.insert("order", key, n).await;
     }
@@ -30,13 +32,14 @@ async fn an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected(se
     let status = relay
         .wait_status("the reason", |it| it.to_string().contains("`$.n` fails `maximum`"))
         .await;
+    // The payload's value must not leak into the status or the log.
     assert!(!format!("{status}{}", relay.log()).contains("987654321"));
     check(&settings).await.fix("warning", &["1 recent row", "`$.n` fails `maximum`"]);
 
     fs::write(&schema, r#"{"required": ["n"]}"#).unwrap();
     relay.reload(&settings);
-    let payloads: Vec<_> =
-        relay.wait_printed(3).await.into_iter().map(|mut it| it["payload"].take()).collect();
+    let printed = relay.wait_printed(3).await;
+    let payloads: Vec<_> = printed.into_iter().map(|mut event| event["payload"].take()).collect();
     assert_eq!(payloads, [r#"{"n": 3}"#, r#"{"n": 987654321}"#, r#"{"n": 2}"#]);
 }
 
@@ -44,23 +47,29 @@ fn config_test_applies_local_schemas_offline() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas");
     let file = NamedTempFile::new().unwrap();
     let case = |payload, expect| json!({"name": "case", "row": {"id": 1, "aggregate_type": "a", "aggregate_id": "k", "payload": payload}, "expect": expect});
+    // The schema `order.avsc` has a long `n` and an optional `total`.
     let tests = [
         case(json!({"n": 1}), json!({"value": {"n": 1, "total": null}})),
+        // This is the same value as bytes: a zero byte, the schema ID 0, `n` in zigzag encoding, and the null branch.
         case(json!({"n": 1}), json!({"value": "\\x00000000000200"})),
         case(json!(null), json!({"value": null})),
         case(json!({"n": "1"}), json!({"outcome": "undeliverable"})),
     ];
     fs::write(&file, json!({"tests": tests}).to_string()).unwrap();
-    let run = |value| {
-        let route = json!({"avro": {"registry": "${env:UNSET_REGISTRY}", "value": value}});
+
+    let run_config_test = |value_schema| {
+        let route = json!({"avro": {"registry": "${env:UNSET_REGISTRY}", "value": value_schema}});
         let settings = Settings::from(
             json!({"source": {"postgres": {"url": "postgres://unused/unused"}}, "routes": [route]}),
         );
         Relay::subcommand(&settings, "config", &["test", file.path().to_str().unwrap()])
     };
-    let local = run(
+    let local = run_config_test(
         json!({"file": format!("{folder}/order.avsc"), "references": [format!("{folder}/money.avsc")]}),
     );
     assert!(local.status.success(), "{local:?}");
-    assert!(String::from_utf8_lossy(&run(json!({})).stderr).contains("only in a registry"));
+
+    // Without a local file, the schema is unavailable offline.
+    let registry_only = run_config_test(json!({}));
+    assert!(String::from_utf8_lossy(&registry_only.stderr).contains("only in a registry"));
 }

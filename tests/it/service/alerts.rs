@@ -1,6 +1,6 @@
-//! The relay's own alerts, as a real Alertmanager gets them: each fires, names its cause, and is resolved.
+//! Tests the relay's built-in alerts with a real Alertmanager. Each alert must fire, name its cause, and be resolved.
 //!
-//! The rules are the defaults, scaled down.
+//! The tests use the default rules with lower thresholds and shorter delays. This file has their shared helpers.
 
 mod kafka;
 mod rabbitmq;
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::support::{PrivateAlertmanager, Settings, wait_until};
 
-/// An Alertmanager that gets a relay's alerts.
+/// A private Alertmanager, with methods that wait for one relay's alerts to fire and resolve.
 pub(crate) struct Watched {
     alertmanager: PrivateAlertmanager,
-    /// Distinguishes this relay's alerts from others'.
+    /// The value of the `relay` label, which distinguishes this relay's alerts from those of others.
     relay: &'static str,
 }
 
@@ -23,8 +23,8 @@ impl Watched {
         Self { alertmanager: PrivateAlertmanager::start().await, relay: "orders" }
     }
 
-    /// `settings` with these rules instead of the defaults for their metrics, and with a monitor that looks
-    /// often. A rule is `[metric, {…}]`.
+    /// Returns `settings` changed to send alerts to this Alertmanager, and to sample the slot frequently. Each of `rules` is
+    /// a metric's name and the options that override its default rule.
     pub(crate) fn settings(&self, settings: Settings, rules: &[(&str, Value)]) -> Settings {
         let rules: Vec<Value> = rules.iter().map(|(metric, rule)| quick(metric, rule)).collect();
         let alerts = json!({
@@ -36,7 +36,7 @@ impl Watched {
         settings.with("name", self.relay).with("monitor.interval", "300ms").with("alerts", alerts)
     }
 
-    /// Waits until the alert fires, with all of the words somewhere in its annotations.
+    /// Waits until the alert `name` fires with all of `words` in its annotations, and returns it.
     pub(crate) async fn fires(&self, name: &str, words: &[&str]) -> Value {
         wait_until(&format!("{name} with {words:?}"), async || {
             let alert = self.of_name(name).await?;
@@ -46,7 +46,7 @@ impl Watched {
         .await
     }
 
-    /// Waits until it no longer fires.
+    /// Waits until the alert `name` is not firing.
     pub(crate) async fn is_over(&self, name: &str) {
         wait_until(&format!("the end of {name}"), async || {
             self.of_name(name).await.is_none().then_some(())
@@ -54,6 +54,7 @@ impl Watched {
         .await;
     }
 
+    /// Returns this relay's alert `name`, if it is firing.
     async fn of_name(&self, name: &str) -> Option<Value> {
         let alerts = self.alertmanager.alerts().await;
         let label = |alert: &Value, label: &str| alert["labels"][label].as_str().map(str::to_owned);
@@ -64,6 +65,7 @@ impl Watched {
     }
 }
 
+/// Returns an entry of `alerts.rules` for `metric` that fires and clears after 300 ms, unless `rule` sets those delays.
 fn quick(metric: &str, rule: &Value) -> Value {
     let mut rule = rule.clone();
     for (key, value) in [("for", "300ms"), ("clear_after", "300ms")] {
@@ -72,7 +74,7 @@ fn quick(metric: &str, rule: &Value) -> Value {
     json!({metric: rule})
 }
 
-/// The words of an alert's annotation.
+/// Returns the text of an alert's annotation, or an empty string if it is missing.
 fn annotation<'a>(alert: &'a Value, name: &str) -> &'a str {
     alert["annotations"][name].as_str().unwrap_or("")
 }

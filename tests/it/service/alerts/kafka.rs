@@ -1,4 +1,4 @@
-//! Alerts about Kafka.
+//! Tests the alerts about events that Kafka rejects, and about topics that are deleted and recreated.
 
 use serde_json::{Value, json};
 
@@ -12,14 +12,16 @@ on_postgres!(
 );
 
 async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
-    let watched = Watched::new().await;
+    let watcher = Watched::new().await;
     let database = database(server).await;
     let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "2000")]).await;
     let settings =
-        watched.settings(Settings::new(&database, &topics).halting(), &[("halted", json!({}))]);
+        watcher.settings(Settings::new(&database, &topics).halting(), &[("halted", json!({}))]);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
+    // This event's payload of 6,000 bytes exceeds the topic's limit.
     let id = "00000000-0000-0000-0000-000000000010";
     let insert = format!(
         "INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload)
@@ -28,7 +30,7 @@ async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
     database.sql().run(&insert).await;
 
     let topic = topics.name("order");
-    let alert = watched.fires("PgoutboxHalted", &[id, &topic, "MSG_SIZE_TOO_LARGE"]).await;
+    let alert = watcher.fires("PgoutboxHalted", &[id, &topic, "MSG_SIZE_TOO_LARGE"]).await;
     assert_eq!(alert["labels"]["severity"], "critical");
     assert!(annotation(&alert, "fix").contains(id), "{alert}");
     assert!(!alert.to_string().contains("secretsecret"), "a payload: {alert}");
@@ -38,11 +40,12 @@ async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
     assert_eq!(firing, Some(1.0));
 
     topics.configure("order", &[("max.message.bytes", "1000000")]).await;
-    // The event is refused no more, and the alert ends by itself.
-    watched.is_over("PgoutboxHalted").await;
+    // The broker now accepts the event, so the alert resolves without a command.
+    watcher.is_over("PgoutboxHalted").await;
 }
 
-/// First one, then more than may be parked, and more than fit in memory. As `/status` has the alerts.
+/// The topic rejects every event as too large. One event is parked first, then the parking limit is reached, and then the
+/// window fills. This test reads the alerts from `/status`.
 async fn parked_events_are_told_until_they_are_sent(server: Server) {
     let database = database(server).await;
     let topics = Topics::new(&kafka_brokers(), "alerts");
@@ -59,6 +62,7 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
     let alert = fires(&relay, "PgoutboxParked", "1 event has been parked since ").await;
     assert!(alert["description"].as_str().unwrap().contains(&topics.name("order")), "{alert}");
     assert!(alert["fix"].as_str().unwrap().contains("max.message.bytes="), "{alert}");
+    // One of at most ten events is parked.
     assert_eq!(relay.metric("pgoutbox_parked_share", &[]).await, Some(0.1));
 
     for n in 2..=100 {
@@ -76,29 +80,31 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
 }
 
 async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(server: Server) {
-    for is_by_relay in [true, false] {
+    for relay_creates_topic in [true, false] {
         let database = database(server).await;
         let topics = Topics::new(&kafka_brokers(), "lost");
         let mut settings = Settings::new(&database, &topics).with_short_waits();
-        if is_by_relay {
+        if relay_creates_topic {
             settings = settings.with("sinks.events.kafka.create_topics", json!({"partitions": 1}));
         } else {
             topics.create("order", 1, 1, &[]).await;
         }
-        let output = |command, words: &[&str]| {
-            String::from_utf8(Relay::command(&settings, command, words).stdout).unwrap()
+        let output = |command, arguments: &[&str]| {
+            String::from_utf8(Relay::command(&settings, command, arguments).stdout).unwrap()
         };
         Relay::init(&settings, &database.admin_url());
         let mut relay = Relay::streaming(&settings).await;
+
         for n in 1..=8 {
             database.insert("order", &n.to_string(), n).await;
         }
         relay.wait_status("the events", |it| it["sinks"][0]["delivered"] == 8).await;
         assert_eq!(relay.metric("pgoutbox_topics_recreated", &[]).await, Some(0.0));
 
+        // Deleting the topic loses the eight delivered events.
         topics.delete("order").await;
         wait_until("the deletion", async || (!topics.exists("order")).then_some(())).await;
-        if !is_by_relay {
+        if !relay_creates_topic {
             topics.create("order", 1, 1, &[]).await;
         }
         database.insert("order", "9", 9).await;
@@ -107,19 +113,23 @@ async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(serve
         relay.wait_status("the new event", |it| it["sinks"][0]["delivered"] == 9).await;
         assert!(relay.status().await.unwrap()["problems"].to_string().contains("topic_recreated"));
 
+        // The offset in the receipt of event 1 now holds event 9.
         let traced = output("trace", &[&database.id(1).await, "--record"]);
         assert!(traced.contains("another event") && !traced.contains("header"), "{traced}");
         let report = wait_until("the missing events", async || {
             Some(output("verify", &[])).filter(|it| it.contains("8 missing events"))
         })
         .await;
-        Relay::follow(&settings, &typed(report.split_once("fix:").unwrap().1)[0]);
+
+        // Run the first command that the report's fix suggests.
+        let (_, fix) = report.split_once("fix:").unwrap();
+        Relay::follow(&settings, &typed(fix)[0]);
         let report = output("verify", &[]);
         assert!(report.contains("none missing"), "{report}");
     }
 }
 
-/// Waits for an alert with these words.
+/// Waits until `/status` lists the alert `name` with `words` in its description, and returns it.
 async fn fires(relay: &Relay, name: &str, words: &str) -> Value {
     wait_until(&format!("{name} with `{words}`"), async || {
         let status = relay.status().await?;

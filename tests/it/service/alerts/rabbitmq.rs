@@ -1,4 +1,4 @@
-//! Alerts about RabbitMQ.
+//! Tests the alerts that fire when RabbitMQ rejects events, blocks its publishers or is unreachable.
 
 use serde_json::json;
 
@@ -9,9 +9,9 @@ use crate::support::{
 
 on_rabbitmq!(backlog_lag_and_nothing_delivered_fire_and_are_over);
 
-/// A queue that refuses everything, until it does not.
+/// A policy makes the queue reject every event. All alerts must name that cause, and resolve when the policy is deleted.
 async fn backlog_lag_and_nothing_delivered_fire_and_are_over(version: RabbitVersion) {
-    let watched = Watched::new().await;
+    let watcher = Watched::new().await;
     let rules = [
         ("window_events", json!({"above": 10, "for": "1s"})),
         ("slot_lag_seconds", json!({"above": "2s"})),
@@ -21,16 +21,16 @@ async fn backlog_lag_and_nothing_delivered_fire_and_are_over(version: RabbitVers
         ("failures_per_minute", json!({"above": 5, "severity": "warning"})),
         ("sinks_blocked", json!({})),
     ];
-    let scene = Scene::new(&watched, Rabbit::create(version, "alerts"), version, &rules).await;
-    let full = json!({"max-length": 0, "overflow": "reject-publish"});
-    scene.rabbit.set_policy("full", "order", full);
-    let relay = Relay::streaming(&scene.settings).await;
+    let fixture = Scene::new(&watcher, Rabbit::create(version, "alerts"), version, &rules).await;
+    let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
+    fixture.rabbit.set_policy("full", "order", reject_all);
+    let relay = Relay::streaming(&fixture.settings).await;
     for n in 0..20 {
-        scene.database.insert("order", "a", n).await;
+        fixture.database.insert("order", "a", n).await;
     }
-    // More than others' work on a shared server makes of a lag.
+    // Write about 25 MB of WAL. The threshold of 16 MiB is that high so that other tests' WAL does not reach it.
     let fill = "CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 25000)";
-    scene.database.sql().run(fill).await;
+    fixture.database.sql().run(fill).await;
 
     let cause = format!("exchange `{EXCHANGE}`");
     let names = [
@@ -42,54 +42,57 @@ async fn backlog_lag_and_nothing_delivered_fire_and_are_over(version: RabbitVers
         "PgoutboxBrokerBlocked",
     ];
     for name in names {
-        let alert = watched.fires(name, &["sink `tasks`", &cause, "routing key `order`"]).await;
-        assert_eq!(alert["labels"]["slot"], scene.database.name(), "{alert}");
+        let alert = watcher.fires(name, &["sink `tasks`", &cause, "routing key `order`"]).await;
+        assert_eq!(alert["labels"]["slot"], fixture.database.name(), "{alert}");
         assert_eq!(alert["labels"]["team"], "shop", "{alert}");
         assert!(annotation(&alert, "runbook_url").ends_with(".md"), "{alert}");
     }
-    let stuck = relay.metric("pgoutbox_seconds_since_confirm", &[]).await;
-    assert!(stuck >= Some(2.0), "{stuck:?}");
-    watched.fires("PgoutboxPublishErrors", &["in sink `tasks`: nack"]).await;
-    let alert = watched.fires("PgoutboxBacklog", &["20 events"]).await;
+    let stuck_seconds = relay.metric("pgoutbox_seconds_since_confirm", &[]).await;
+    assert!(stuck_seconds.is_some_and(|seconds| seconds >= 2.0), "{stuck_seconds:?}");
+    watcher.fires("PgoutboxPublishErrors", &["in sink `tasks`: nack"]).await;
+    let alert = watcher.fires("PgoutboxBacklog", &["20 events"]).await;
     assert!(annotation(&alert, "description").contains("rule: window_events above 10 for 1s"));
 
-    scene.rabbit.delete_policy("full");
+    fixture.rabbit.delete_policy("full");
     for name in names {
-        watched.is_over(name).await;
+        watcher.is_over(name).await;
     }
-    // A minute after the last of them.
+    // This alert resolves a minute after the last failure, so only the long soak run waits for it.
     if is_soak() {
-        watched.is_over("PgoutboxPublishErrors").await;
+        watcher.is_over("PgoutboxPublishErrors").await;
     }
 }
 
-/// A24, and then a broker that is gone.
+/// The broker first blocks its publishers with a memory alarm, and is then killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a24_a_broker_that_blocks_or_is_gone_is_named() {
     let version = RabbitVersion::Newest;
     let mut broker = PrivateRabbit::lent(version).await;
-    let watched = Watched::new().await;
+    let watcher = Watched::new().await;
     let rules = [("sinks_blocked", json!({})), ("sinks_disconnected", json!({}))];
     let rabbit = Rabbit::create_on(broker.node(), "alerts");
-    let scene = Scene::new(&watched, rabbit, version, &rules).await;
-    let mut relay = Relay::streaming(&scene.settings).await;
+    let fixture = Scene::new(&watcher, rabbit, version, &rules).await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
 
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
-    scene.database.insert("order", "a", 1).await;
-    watched.fires("PgoutboxBrokerBlocked", &["sink `tasks`", "low on memory"]).await;
+    fixture.database.insert("order", "a", 1).await;
+    watcher.fires("PgoutboxBrokerBlocked", &["sink `tasks`", "low on memory"]).await;
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
-    watched.is_over("PgoutboxBrokerBlocked").await;
+    watcher.is_over("PgoutboxBrokerBlocked").await;
 
     broker.kill();
-    let alert = watched.fires("PgoutboxBrokerUnreachable", &["sink `tasks`"]).await;
+    let alert = watcher.fires("PgoutboxBrokerUnreachable", &["sink `tasks`"]).await;
     assert_eq!(alert["labels"]["severity"], "critical");
-    // It ends because nothing sends it again. A relay that has never had a connection sends it too.
+
+    // The alert expires in Alertmanager once no relay repeats it.
     relay.kill();
-    watched.is_over("PgoutboxBrokerUnreachable").await;
-    let _relay = Relay::start(&scene.settings);
-    watched.fires("PgoutboxBrokerUnreachable", &["sink `tasks` cannot connect", "refused"]).await;
+    watcher.is_over("PgoutboxBrokerUnreachable").await;
+
+    // A relay that has never connected to the broker raises it too.
+    let _relay = Relay::start(&fixture.settings);
+    watcher.fires("PgoutboxBrokerUnreachable", &["sink `tasks` cannot connect", "refused"]).await;
     broker.start_again().await;
-    watched.is_over("PgoutboxBrokerUnreachable").await;
+    watcher.is_over("PgoutboxBrokerUnreachable").await;
 }
 
 struct Scene {
@@ -99,9 +102,9 @@ struct Scene {
 }
 
 impl Scene {
-    /// With the queue `order`.
+    /// Creates an outbox and the queue `order`, and runs `init` for a relay that sends the alerts of `rules` to `watcher`.
     async fn new(
-        watched: &Watched,
+        watcher: &Watched,
         rabbit: Rabbit,
         version: RabbitVersion,
         rules: &[(&str, serde_json::Value)],
@@ -111,7 +114,7 @@ impl Scene {
         rabbit.create_exchange(EXCHANGE, "direct", json!({}));
         rabbit.create_queue("order", QueueKind::Classic, json!({}));
         rabbit.bind(EXCHANGE, "order", "order");
-        let settings = watched.settings(Settings::rabbit(&database, &rabbit).halting(), rules);
+        let settings = watcher.settings(Settings::rabbit(&database, &rabbit).halting(), rules);
         Relay::init(&settings, &database.admin_url());
         database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
         Self { settings, database, rabbit }

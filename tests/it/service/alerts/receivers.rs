@@ -1,4 +1,5 @@
-//! Who gets alerts, how often, and what is shown of a receiver.
+//! Tests the delivery of alerts to their receivers, Alertmanager and a webhook: repetition, resolution, retries, TLS and
+//! the redaction of secrets. It also tests the commands `alerts test` and `alerts list`.
 
 use serde_json::{Value, json};
 
@@ -10,59 +11,68 @@ use crate::support::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_firing_alert_is_sent_again_and_its_end_once() {
-    let scene = Scene::new().await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.break_it().await;
-    let again = || scene.documents("firing", "PgoutboxPublicationGap").len();
-    wait_until("an alert that is sent again", async || (again() >= 3).then_some(())).await;
-    scene.watched.fires("PgoutboxPublicationGap", &["public.outbox"]).await;
+    let fixture = Scene::new().await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.break_it().await;
+    let firing_count = || fixture.documents("firing", "PgoutboxPublicationGap").len();
+    wait_until("an alert that is sent again", async || (firing_count() >= 3).then_some(())).await;
+    fixture.watched.fires("PgoutboxPublicationGap", &["public.outbox"]).await;
 
-    scene.fix_it().await;
-    scene.watched.is_over("PgoutboxPublicationGap").await;
-    let over =
-        wait_until("the end", async || scene.documents("resolved", "PgoutboxPublicationGap").pop())
-            .await;
-    assert!(over["ends_at"].as_str() > over["starts_at"].as_str(), "{over}");
-    // One more round, and nothing of it.
-    let rounds = scene.webhook.requests().len();
-    scene.break_it().await;
-    wait_until("the next one", async || (scene.webhook.requests().len() > rounds).then_some(()))
-        .await;
-    assert_eq!(scene.documents("resolved", "PgoutboxPublicationGap").len(), 1);
+    fixture.fix_it().await;
+    fixture.watched.is_over("PgoutboxPublicationGap").await;
+    let resolved = wait_until("the end", async || {
+        fixture.documents("resolved", "PgoutboxPublicationGap").pop()
+    })
+    .await;
+    // RFC 3339 timestamps sort chronologically as strings.
+    assert!(
+        resolved["ends_at"].as_str().unwrap() > resolved["starts_at"].as_str().unwrap(),
+        "{resolved}"
+    );
+
+    // Cause another notification, which must not repeat the resolution.
+    let requests_before = fixture.webhook.requests().len();
+    fixture.break_it().await;
+    wait_until("the next one", async || {
+        (fixture.webhook.requests().len() > requests_before).then_some(())
+    })
+    .await;
+    assert_eq!(fixture.documents("resolved", "PgoutboxPublicationGap").len(), 1);
 }
 
 /// A firing alert continues through a reload, and is resolved by the reload that removes its rule.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_alert_outlives_a_reload_and_not_its_rule() {
-    let scene = Scene::new().await;
-    let with = |rules: Value| scene.settings.clone().with("alerts.rules", rules);
+    let fixture = Scene::new().await;
+    let with_rules = |rules: Value| fixture.settings.clone().with("alerts.rules", rules);
+    // This custom rule fires for as long as the relay reads its slot.
     let rule = json!({"above": 0, "name": "SomebodyReads"});
-    let mut relay = Relay::streaming(&with(json!([{"slot_active": rule}]))).await;
-    let firing = || scene.documents("firing", "SomebodyReads");
+    let mut relay = Relay::streaming(&with_rules(json!([{"slot_active": rule}]))).await;
+    let firing = || fixture.documents("firing", "SomebodyReads");
     let first = wait_until("the alert", async || firing().pop()).await;
 
-    relay.reload(&with(json!([{"slot_active": rule}, {"halted": {"for": "1s"}}])));
+    relay.reload(&with_rules(json!([{"slot_active": rule}, {"halted": {"for": "1s"}}])));
     relay.wait_for_log(&["configuration reloaded"]).await;
     let before = firing().len();
     wait_until("the alert again", async || (firing().len() > before).then_some(())).await;
     assert!(firing().iter().all(|alert| alert["starts_at"] == first["starts_at"]));
-    assert!(scene.documents("resolved", "SomebodyReads").is_empty());
+    assert!(fixture.documents("resolved", "SomebodyReads").is_empty());
 
-    relay.reload(&with(json!([])));
-    let over = || scene.documents("resolved", "SomebodyReads");
-    wait_until("its end", async || over().pop()).await;
-    scene.watched.is_over("SomebodyReads").await;
+    relay.reload(&with_rules(json!([])));
+    let resolved = || fixture.documents("resolved", "SomebodyReads");
+    wait_until("its end", async || resolved().pop()).await;
+    fixture.watched.is_over("SomebodyReads").await;
 }
 
-/// A receiver that is away or refuses affects neither the others nor the relay. It is tried again, and
-/// then gets the current state.
+/// A receiver that is unavailable or returns errors affects neither the other receivers nor the relay. The relay retries,
+/// and sends the current alerts once the receiver has recovered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receiver_that_fails_is_tried_again() {
-    let mut scene = Scene::new().await;
-    scene.watched.alertmanager.kill();
-    scene.webhook.answer(500);
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.break_it().await;
+    let mut fixture = Scene::new().await;
+    fixture.watched.alertmanager.kill();
+    fixture.webhook.answer(500);
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.break_it().await;
     for target in ["alertmanager", "webhook"] {
         let label = format!("target=\"{target}\"");
         wait_until("failures that are counted", async || {
@@ -72,63 +82,66 @@ async fn a_receiver_that_fails_is_tried_again() {
         })
         .await;
     }
-    scene.webhook.answer(200);
-    scene.watched.alertmanager.start_again().await;
-    scene.watched.fires("PgoutboxPublicationGap", &["public.outbox"]).await;
+
+    fixture.webhook.answer(200);
+    fixture.watched.alertmanager.start_again().await;
+    fixture.watched.fires("PgoutboxPublicationGap", &["public.outbox"]).await;
     relay.wait_for_log(&["alert delivery has recovered", "webhook"]).await;
     relay.wait_for_log(&["alert delivery has recovered", "alertmanager"]).await;
     let lines = relay.log().matches("cannot deliver alerts").count();
     assert_eq!(lines, 2, "a line for each receiver: {}", relay.log());
 }
 
-/// Path, query, user, password and token of an address are sent, and seen nowhere else.
+/// The path, query, user, password and token of a receiver are sent to it, but appear in no log, response or command
+/// output. Every secret in this test contains `hush`.
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_of_a_receiver_are_sent_and_never_shown() {
-    let scene = Scene::new().await;
-    let url = format!("http://127.0.0.1:{}/hush-path?key=hush-key", scene.webhook.port());
+    let fixture = Scene::new().await;
+    let url = format!("http://127.0.0.1:{}/hush-path?key=hush-key", fixture.webhook.port());
     let webhook = json!({"url": url, "bearer_token": "hush-token"});
-    let gone = "http://hush-user:hush-password@127.0.0.1:1/hush-path";
-    let settings = scene
+    let unreachable_url = "http://hush-user:hush-password@127.0.0.1:1/hush-path";
+    let settings = fixture
         .settings
         .clone()
         .with("alerts.webhook", webhook)
-        .with("alerts.alertmanager", json!([scene.watched.alertmanager.url(), gone]));
+        .with("alerts.alertmanager", json!([fixture.watched.alertmanager.url(), unreachable_url]));
     let mut relay = Relay::start_with(&settings, &[], &[("RUST_LOG", "trace")]);
     relay.wait_state("streaming").await;
-    scene.break_it().await;
-    let request = wait_until("a request", async || scene.webhook.requests().pop()).await;
+    fixture.break_it().await;
+    let request = wait_until("a request", async || fixture.webhook.requests().pop()).await;
     assert!(request.head.starts_with("POST /hush-path?key=hush-key "), "{}", request.head);
     assert!(request.head.to_lowercase().contains("authorization: bearer hush-token"));
-    scene.watched.fires("PgoutboxPublicationGap", &[]).await;
+    fixture.watched.fires("PgoutboxPublicationGap", &[]).await;
     relay.wait_for_log(&["cannot deliver alerts", "http://127.0.0.1:1"]).await;
 
-    let mut seen = vec![relay.log()];
+    let mut outputs = vec![relay.log()];
     for path in ["/status", "/alerts", "/metrics"] {
-        seen.push(relay.get(path).await.unwrap().1);
+        outputs.push(relay.get(path).await.unwrap().1);
     }
     for command in [["list", "--json"].as_slice(), &["list"], &["test"]] {
         let output = alerts(&settings, command);
-        seen.extend([&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it).into()));
+        outputs
+            .extend([&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it).into()));
     }
-    for text in seen {
+    for text in outputs {
         assert!(!text.contains("hush"), "{text}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_test_sends_to_every_receiver_and_prints_the_results() {
-    let scene = Scene::new().await;
-    let output = alerts(&scene.settings, &["test"]);
+    let fixture = Scene::new().await;
+    let output = alerts(&fixture.settings, &["test"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}");
     assert!(text.contains("ok     alertmanager at http://127.0.0.1:"), "{text}");
     assert!(text.contains("ok     webhook at http://127.0.0.1:"), "{text}");
     for status in ["firing", "resolved"] {
-        assert_eq!(scene.documents(status, "PgoutboxTest").len(), 1);
+        assert_eq!(fixture.documents(status, "PgoutboxTest").len(), 1);
     }
 
-    scene.webhook.answer(503);
-    let output = alerts(&scene.settings, &["test"]);
+    fixture.webhook.answer(503);
+    let output = alerts(&fixture.settings, &["test"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.contains("error  webhook at ") && text.contains("503"), "{text}");
@@ -138,41 +151,44 @@ async fn alerts_test_sends_to_every_receiver_and_prints_the_results() {
 async fn an_alertmanager_with_tls_and_a_login_gets_alerts() {
     let certificates = Certificates::new("alerts", "localhost");
     let alertmanager = PrivateAlertmanager::start_with_tls(&certificates).await;
-    let scene = Scene::new().await;
-    let test = |password: &str, tls: Value| {
+    let fixture = Scene::new().await;
+    let run_alerts_test = |password: &str, tls: Value| {
         let url = format!("https://localhost:{}", alertmanager.port());
         let target = json!({"url": url, "username": USER, "password": password, "tls": tls});
-        let settings = scene.settings.clone().with("alerts.alertmanager", target);
+        let settings = fixture.settings.clone().with("alerts.alertmanager", target);
         String::from_utf8_lossy(&alerts(&settings, &["test"]).stdout).into_owned()
     };
     let trust = json!({"ca_file": certificates.authority().to_str().unwrap()});
-    let text = test(PASSWORD, trust.clone());
+    let text = run_alerts_test(PASSWORD, trust.clone());
     assert!(text.contains("ok     alertmanager at https://localhost:"), "{text}");
-    let text = test("another", trust);
+    let text = run_alerts_test("another", trust);
     assert!(text.contains("error  alertmanager at") && text.contains("401"), "{text}");
-    let text = test(PASSWORD, json!({}));
+    let text = run_alerts_test(PASSWORD, json!({}));
     assert!(text.contains("TLS handshake failed with alertmanager at `localhost`"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_list_shows_the_state_of_each_rule() {
-    let scene = Scene::new().await;
+    let fixture = Scene::new().await;
     let list = || -> Value {
-        let output = alerts(&scene.settings, &["list", "--json"]);
+        let output = alerts(&fixture.settings, &["list", "--json"]);
         serde_json::from_slice(&output.stdout).unwrap()
     };
-    let state = |list: &Value| {
+    let gap_alert_state = |list: &Value| {
         let rules = list["alerts"].as_array().unwrap();
         let gap = rules.iter().find(|rule| rule["name"] == "PgoutboxPublicationGap").unwrap();
         gap["state"].as_str().unwrap().to_owned()
     };
-    assert_eq!(state(&list()), "unknown");
-    let relay = Relay::streaming(&scene.settings).await;
-    wait_until("a first look", async || (state(&list()) == "inactive").then_some(())).await;
-    scene.break_it().await;
-    wait_until("the alert", async || (state(&list()) == "firing").then_some(())).await;
+    // The state is unknown until a relay runs and has evaluated the rule.
+    assert_eq!(gap_alert_state(&list()), "unknown");
 
-    let output = alerts(&scene.settings, &["list"]);
+    let relay = Relay::streaming(&fixture.settings).await;
+    wait_until("a first look", async || (gap_alert_state(&list()) == "inactive").then_some(()))
+        .await;
+    fixture.break_it().await;
+    wait_until("the alert", async || (gap_alert_state(&list()) == "firing").then_some(())).await;
+
+    let output = alerts(&fixture.settings, &["list"]);
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().find(|line| line.contains("PgoutboxPublicationGap")).unwrap();
     assert!(line.starts_with("firing   critical"), "{text}");
@@ -183,11 +199,12 @@ async fn alerts_list_shows_the_state_of_each_rule() {
     assert!(firing.iter().any(is_gap), "{status}");
 }
 
+/// Runs `pgoutbox alerts`. The first of `arguments` is its subcommand, which the `-c FILE` option must follow.
 fn alerts(settings: &Settings, arguments: &[&str]) -> std::process::Output {
-    // `-c FILE` belongs to the second word.
     Relay::subcommand(settings, "alerts", arguments)
 }
 
+/// An initialized outbox, and the settings of a relay that sends its alerts to both an Alertmanager and a webhook.
 struct Scene {
     watched: Watched,
     webhook: Webhook,
@@ -196,20 +213,21 @@ struct Scene {
 }
 
 impl Scene {
-    /// With an alert that a relay without events can be made to fire.
+    /// Creates the fixture. The tests use the alert `PgoutboxPublicationGap`, because it can fire without any events.
     async fn new() -> Self {
-        let watched = Watched::new().await;
+        let watcher = Watched::new().await;
         let webhook = Webhook::start().await;
         let database = Database::create(Server::Newest, "alerts").await;
         database.create_outbox().await;
         let settings =
-            watched.settings(Settings::stdout(&database), &[("publication_gap", json!({}))]);
+            watcher.settings(Settings::stdout(&database), &[("publication_gap", json!({}))]);
         let settings =
             settings.with("alerts.webhook", format!("http://127.0.0.1:{}/hook", webhook.port()));
         Relay::init(&settings, &database.admin_url());
-        Self { watched, webhook, settings, database }
+        Self { watched: watcher, webhook, settings, database }
     }
 
+    /// Removes the outbox from the publication, which makes `PgoutboxPublicationGap` fire.
     async fn break_it(&self) {
         let alter = format!("ALTER PUBLICATION {} DROP TABLE outbox", self.database.name());
         self.database.sql().run(&alter).await;
@@ -220,7 +238,7 @@ impl Scene {
         self.database.sql().run(&alter).await;
     }
 
-    /// What the webhook got about one alert.
+    /// Returns every notification of the alert `name` that the webhook has received with `status`: `firing` or `resolved`.
     fn documents(&self, status: &str, name: &str) -> Vec<Value> {
         let requests = self.webhook.requests();
         let alerts = requests.iter().flat_map(|request| request.body["alerts"].as_array().unwrap());
