@@ -1,4 +1,7 @@
-//! What every interface reports during each incident, alone and in pairs, and afterwards.
+//! Tests that the web UI, `/readyz`, the alerts and the commands agree about what is wrong with a relay.
+//!
+//! A test causes two incidents, resolves them, and checks the reports after every step. The *headline* at the top of the
+//! web UI must describe the most severe incident, and the other problems are listed below it.
 
 mod scene;
 
@@ -13,7 +16,7 @@ use self::Incident::{
 use self::scene::Scene;
 use crate::support::{Browser, Database, Relay, Server, Settings, wait_until, wait_while_moving};
 
-/// From the worst to the least.
+/// The incidents are ordered from the most severe to the least, so the first of a sorted set determines the headline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Incident {
     LostSlot,
@@ -25,35 +28,80 @@ enum Incident {
     Backfill,
 }
 
-/// The tone, words of the headline, the kinds of problems, and the alerts without their prefix.
-type Expected = (&'static str, &'static str, &'static str, &'static str);
+/// What the relay must report during one incident.
+#[derive(Clone, Copy)]
+struct Expected {
+    /// The severity that selects the headline's color.
+    tone: &'static str,
+    /// Text that the incident's headline must contain.
+    headline: &'static str,
+    /// The `kind` of each reported problem, separated by spaces.
+    problem_kinds: &'static str,
+    /// The names of the firing alerts without the prefix `Pgoutbox`, separated by spaces.
+    alerts: &'static str,
+}
 
-const HEALTHY: Expected = ("good", "received events are settled", "", "");
+const HEALTHY: Expected = Expected {
+    tone: "good",
+    headline: "received events are settled",
+    problem_kinds: "",
+    alerts: "",
+};
 
+/// A script that returns how many problems and how many alerts the web UI lists.
 const LIST_LENGTHS: &str =
     "['#problems li', '#alerts li'].map((it) => document.querySelectorAll(it).length)";
+/// A script that replaces the temporary configuration path in displayed commands, for screenshots.
 const SHORTEN_PATHS: &str = r"document.querySelectorAll('.command code').forEach((it) => it.textContent = it.textContent.replace(/-c \S+/, '-c orders.yaml'))";
 
 fn expected(incident: Incident) -> Expected {
     match incident {
-        LostSlot => (
-            "bad",
-            "is lost",
-            "slot_lost",
-            "Halted NoRelayActive SlotInactive WalStatusExtended WalStatusUnreserved",
-        ),
-        AllBrokersDown => {
-            ("bad", "cannot connect to its broker", "sink_down sink_down", "BrokerUnreachable")
-        }
-        OneBrokerDown => ("bad", "cannot connect to its broker", "sink_down", "BrokerUnreachable"),
-        StoppedShard => ("bad", "is running for shard 1 of 2", "shard_stopped", "ShardInactive"),
-        Gap => ("bad", "has a gap of", "gap", "TableGap"),
-        Parked => ("warning", "events are parked", "parked", "Parked"),
-        Backfill => ("plain", "rows/s, about", "backfill", ""),
+        LostSlot => Expected {
+            tone: "bad",
+            headline: "is lost",
+            problem_kinds: "slot_lost",
+            alerts: "Halted NoRelayActive SlotInactive WalStatusExtended WalStatusUnreserved",
+        },
+        AllBrokersDown => Expected {
+            tone: "bad",
+            headline: "cannot connect to its broker",
+            problem_kinds: "sink_down sink_down",
+            alerts: "BrokerUnreachable",
+        },
+        OneBrokerDown => Expected {
+            tone: "bad",
+            headline: "cannot connect to its broker",
+            problem_kinds: "sink_down",
+            alerts: "BrokerUnreachable",
+        },
+        StoppedShard => Expected {
+            tone: "bad",
+            headline: "is running for shard 1 of 2",
+            problem_kinds: "shard_stopped",
+            alerts: "ShardInactive",
+        },
+        Gap => Expected {
+            tone: "bad",
+            headline: "has a gap of",
+            problem_kinds: "gap",
+            alerts: "TableGap",
+        },
+        Parked => Expected {
+            tone: "warning",
+            headline: "events are parked",
+            problem_kinds: "parked",
+            alerts: "Parked",
+        },
+        Backfill => Expected {
+            tone: "plain",
+            headline: "rows/s, about",
+            problem_kinds: "backfill",
+            alerts: "",
+        },
     }
 }
 
-/// Each pair begins in the first order and ends in the second.
+/// Defines tests that cause two incidents in the order of the first array, and resolve them in the order of the second.
 macro_rules! pairs {
     ($($name:ident: $begin:expr, $end:expr;)+) => {
         $(#[tokio::test(flavor = "multi_thread")]
@@ -71,27 +119,33 @@ pairs! {
     a_dead_broker_outranks_a_stopped_shard: [StoppedShard, OneBrokerDown], [OneBrokerDown, StoppedShard];
 }
 
-async fn run(begin: [Incident; 2], end: [Incident; 2]) {
-    let mut scene = Scene::new(&begin).await;
+async fn run(cause_order: [Incident; 2], resolve_order: [Incident; 2]) {
+    let mut fixture = Scene::new(&cause_order).await;
     let mut browser = Browser::start().await;
-    let mut current = BTreeSet::new();
-    browser.open(&format!("http://127.0.0.1:{}/", scene.settings.http_port())).await;
-    if begin[0] != Backfill {
-        check(&scene, &mut browser, &current).await;
+    let mut active = BTreeSet::new();
+    browser.open(&format!("http://127.0.0.1:{}/", fixture.settings.http_port())).await;
+    // A backfill runs from the relay's start, so it has no healthy state to check first.
+    if cause_order[0] != Backfill {
+        check(&fixture, &mut browser, &active).await;
     }
-    for incident in begin {
-        scene.cause(incident).await;
-        current.insert(incident);
-        check(&scene, &mut browser, &current).await;
+
+    for incident in cause_order {
+        fixture.cause(incident).await;
+        active.insert(incident);
+        check(&fixture, &mut browser, &active).await;
     }
-    check_commands(&scene, expected(*current.first().unwrap()).1);
-    for incident in end {
-        scene.resolve(incident).await;
-        current.remove(&incident);
-        check(&scene, &mut browser, &current).await;
+    let most_severe = *active.first().unwrap();
+    check_commands(&fixture, expected(most_severe).headline);
+
+    for incident in resolve_order {
+        fixture.resolve(incident).await;
+        active.remove(&incident);
+        check(&fixture, &mut browser, &active).await;
     }
-    scene.relay.kill();
-    let status = Relay::command(&scene.settings, "status", &[]);
+
+    // Without a running relay, `status` fails but still reports the lag of the slot, or of both shards.
+    fixture.relay.kill();
+    let status = Relay::command(&fixture.settings, "status", &[]);
     let text = String::from_utf8_lossy(&status.stdout);
     assert!(
         status.status.code() == Some(1)
@@ -100,62 +154,81 @@ async fn run(begin: [Incident; 2], end: [Incident; 2]) {
     );
 }
 
-async fn check(scene: &Scene, browser: &mut Browser, current: &BTreeSet<Incident>) {
-    let all = Vec::from_iter(current.iter().copied().map(expected));
-    let (tone, words, ..) = all.first().copied().unwrap_or(HEALTHY);
-    let kinds = Vec::from_iter(all.iter().flat_map(|it| it.2.split(' ')));
-    let alerts = BTreeSet::from_iter(all.iter().flat_map(|it| it.3.split_whitespace()));
-    let page = wait_while_moving(&format!("{current:?}"), async || {
-        let page: Value =
-            serde_json::from_str(&scene.relay.get("/page.json").await.unwrap().1).unwrap();
-        let column =
-            |list: &str, field| page[list].as_array().unwrap().iter().map(move |it| &it[field]);
-        let name = |it: &Value| it.as_str().unwrap().replace("Pgoutbox", "");
-        let firing = BTreeSet::from_iter(column("alerts", "name").map(name));
-        let grouped = BTreeSet::from_iter(
-            column("problems", "alerts").flat_map(|it| it.as_array().unwrap()).map(name),
+/// Waits until `/page.json` reports exactly the `active` incidents, and then checks `/readyz` and the rendered web UI.
+async fn check(fixture: &Scene, browser: &mut Browser, active: &BTreeSet<Incident>) {
+    let expectations = Vec::from_iter(active.iter().copied().map(expected));
+    let Expected { tone, headline, .. } = expectations.first().copied().unwrap_or(HEALTHY);
+    let kinds = Vec::from_iter(expectations.iter().flat_map(|it| it.problem_kinds.split(' ')));
+    let alerts =
+        BTreeSet::from_iter(expectations.iter().flat_map(|it| it.alerts.split_whitespace()));
+
+    let page = wait_while_moving(&format!("{active:?}"), async || {
+        let (_, body) = fixture.relay.get("/page.json").await.unwrap();
+        let page: Value = serde_json::from_str(&body).unwrap();
+        let field_of_each =
+            |list: &str, field| page[list].as_array().unwrap().iter().map(move |item| &item[field]);
+        // This also removes the prefix of alert names.
+        let to_text = |value: &Value| value.as_str().unwrap().replace("Pgoutbox", "");
+
+        let firing = BTreeSet::from_iter(field_of_each("alerts", "name").map(to_text));
+        let alerts_of_problems = BTreeSet::from_iter(
+            field_of_each("problems", "alerts")
+                .flat_map(|names| names.as_array().unwrap())
+                .map(to_text),
         );
-        let found = Vec::from_iter(column("problems", "kind").map(name));
-        let headline =
-            (name(&page["headline"]["tone"]), name(&page["headline"]["text"]).contains(words));
-        let is_right = found == kinds
+        let actual_kinds = Vec::from_iter(field_of_each("problems", "kind").map(to_text));
+        let actual_tone = to_text(&page["headline"]["tone"]);
+        let has_headline = to_text(&page["headline"]["text"]).contains(headline);
+
+        // Every firing alert must be attributed to a problem.
+        let is_as_expected = actual_kinds == kinds
             && firing.iter().eq(&alerts)
-            && grouped == firing
-            && headline == (tone.to_owned(), true);
-        if is_right { Ok(page) } else { Err((found, firing, grouped, headline)) }
+            && alerts_of_problems == firing
+            && actual_tone == tone
+            && has_headline;
+        if is_as_expected {
+            Ok(page)
+        } else {
+            Err((actual_kinds, firing, alerts_of_problems, (actual_tone, has_headline)))
+        }
     })
     .await;
+
+    // The detailed status lines must not forecast the loss of a slot that is already lost, or call a backfill a gap.
     let lines = page["lines"].to_string();
-    assert!(
-        !current.contains(&LostSlot) || !lines.contains("until the slot may be lost"),
-        "{lines}"
-    );
-    assert!(
-        !current.contains(&Backfill) || lines.contains("of 4000 rows") && !lines.contains("gap"),
-        "{lines}"
-    );
-    let (code, readiness) = scene.relay.get("/readyz?verbose").await.unwrap();
+    if active.contains(&LostSlot) {
+        assert!(!lines.contains("until the slot may be lost"), "{lines}");
+    }
+    if active.contains(&Backfill) {
+        assert!(lines.contains("of 4000 rows") && !lines.contains("gap"), "{lines}");
+    }
+
+    let (code, readiness) = fixture.relay.get("/readyz?verbose").await.unwrap();
     assert_eq!(
         code == 503,
-        current.contains(&LostSlot) || current.contains(&AllBrokersDown),
+        active.contains(&LostSlot) || active.contains(&AllBrokersDown),
         "{readiness}"
     );
-    assert!(current.is_empty() || readiness.contains(words), "{readiness}");
+    assert!(active.is_empty() || readiness.contains(headline), "{readiness}");
 
-    browser.wait_for(&format!("#now[data-tone={tone}] #sentence"), &[words]).await;
+    browser.wait_for(&format!("#now[data-tone={tone}] #sentence"), &[headline]).await;
+    // The list of problems omits the first, which is the headline.
     let counts = serde_json::json!([kinds.len().saturating_sub(1), alerts.len()]);
     wait_until("the page to refresh", async || {
         (browser.evaluate(LIST_LENGTHS).await == counts).then_some(())
     })
     .await;
     browser.wait_for("#alerts", &Vec::from_iter(alerts)).await;
-    browser.wait_for("#problems", &Vec::from_iter(all.iter().skip(1).map(|it| it.1))).await;
-    if current.contains(&StoppedShard) {
+    let other_headlines = Vec::from_iter(expectations.iter().skip(1).map(|it| it.headline));
+    browser.wait_for("#problems", &other_headlines).await;
+    if active.contains(&StoppedShard) {
         browser.wait_for("body", &["shard 0 of 2", "0: running (this shard)", "1: stopped"]).await;
     }
-    check_widths(browser, &Vec::from_iter(current.iter().map(|it| format!("{it:?}"))).join("+"))
-        .await;
-    if current.iter().eq(&[Parked]) {
+    let incident_names = Vec::from_iter(active.iter().map(|it| format!("{it:?}")));
+    check_widths(browser, &incident_names.join("+")).await;
+
+    // The dialog for skipping must identify the parked events without showing their payload, which is "private".
+    if active.iter().eq(&[Parked]) {
         browser.click("#parked [data-key^=skip]").await;
         let dialog =
             browser.wait_for("dialog[open]", &["Created", "invoice/", "public.outbox"]).await;
@@ -165,13 +238,14 @@ async fn check(scene: &Scene, browser: &mut Browser, current: &BTreeSet<Incident
     }
 }
 
-/// With `SCREENSHOTS`, also saves pictures in that directory.
+/// Asserts that the page does not scroll horizontally at the widths of a phone and of a desktop. If the environment
+/// variable `SCREENSHOTS` names a directory, this also saves screenshots there under `name`.
 async fn check_widths(browser: &mut Browser, name: &str) {
     for width in [390, 1000] {
         browser.resize(width, 900).await;
+        let scroll_width = browser.evaluate("document.documentElement.scrollWidth").await.as_u64();
         assert!(
-            browser.evaluate("document.documentElement.scrollWidth").await.as_u64()
-                <= Some(width.into()),
+            scroll_width.is_none_or(|pixels| pixels <= u64::from(width)),
             "{name} scrolls sideways"
         );
         if let Some(directory) = std::env::var_os("SCREENSHOTS") {
@@ -185,16 +259,17 @@ async fn check_widths(browser: &mut Browser, name: &str) {
     }
 }
 
-fn check_commands(scene: &Scene, words: &str) {
+/// Asserts that `status` prints `headline` as its first critical problem, and `check` in its line on the running relay.
+fn check_commands(fixture: &Scene, headline: &str) {
     for (command, marker) in [("status", "critical  "), ("check", "running relay")] {
         let output = tokio::task::block_in_place(|| {
-            Relay::command(&scene.settings, command, &["--shard", "0"])
+            Relay::command(&fixture.settings, command, &["--shard", "0"])
         });
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(
             text.lines()
                 .find(|line| line.contains(marker))
-                .is_some_and(|line| line.contains(words)),
+                .is_some_and(|line| line.contains(headline)),
             "{output:?}"
         );
     }

@@ -1,4 +1,4 @@
-//! The page at `/`, read in a real browser.
+//! Tests the web UI that the relay serves at `/`, in a real browser.
 
 mod attacks;
 mod gaps;
@@ -8,9 +8,10 @@ use serde_json::json;
 
 use crate::support::{Browser, Database, Relay, Server, Settings, wait_until};
 
-/// A relay to standard output that takes only orders, and that `init` has prepared.
-async fn scene(hint: &str) -> (Database, Settings) {
-    let database = Database::create(Server::Newest, hint).await;
+/// Creates and initializes an outbox in a database named after `name_hint`. The returned settings print orders to standard
+/// output, drop `audit` events, and have no route for any other aggregate type.
+async fn scene(name_hint: &str) -> (Database, Settings) {
+    let database = Database::create(Server::Newest, name_hint).await;
     database.create_outbox().await;
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
     let routes = json!([
@@ -34,11 +35,14 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
     let mut browser = Browser::start().await;
     browser.open(&address(&settings)).await;
     browser.wait_for("#state", &["streaming", "since"]).await;
+    // The first letter of "all" is omitted, so that its case does not matter.
     browser.wait_for("#sentence", &["ll received events are settled"]).await;
-    // The relay lists a destination only if it has noticed the open page before the event. The sink's rate shows that it has.
+
+    // The relay tracks destinations only while it knows that the page is open, so wait for that before inserting events.
+    // The sink's rate appears once it knows.
     browser.wait_for("#sinks tbody tr.sink", &["/s"]).await;
-    for (kind, key) in [("order", "<img src=x onerror=alert(1)>"), ("audit", "a-1")] {
-        database.insert(kind, key, 1).await;
+    for (aggregate_type, key) in [("order", "<img src=x onerror=alert(1)>"), ("audit", "a-1")] {
+        database.insert(aggregate_type, key, 1).await;
     }
     for (selector, words) in [
         ("#name", &["orders"][..]),
@@ -62,18 +66,19 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
         browser.wait_for(selector, words).await;
     }
     assert_eq!(browser.evaluate("document.images.length").await, 0, "a key has become HTML");
-    // Each chart has a line, or a dot where only one point is known.
-    let lines =
+
+    // Each chart has a line (the SVG path command `L`), or a dot (`h0`) if it has only one point.
+    let all_charts_drawn =
         "[...document.querySelectorAll('#charts svg')].every((it) => /L|h0/.test(it.innerHTML))";
     wait_until("lines in the charts", async || {
-        (browser.evaluate(lines).await == true).then_some(())
+        (browser.evaluate(all_charts_drawn).await == true).then_some(())
     })
     .await;
 
     browser.click("#check button").await;
     browser.wait_for("#check", &["Run again", "PostgreSQL", "slot"]).await;
 
-    // What is chosen is shown, and nothing else.
+    // The filter hides every event that does not match.
     browser.evaluate("document.querySelector('#filter').focus()").await;
     browser.write("a-1").await;
     wait_until("nothing but what is chosen", async || {
@@ -82,6 +87,7 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
     })
     .await;
 
+    // Trace the filtered key. While a trace is shown, an empty event list must not say "No matching events".
     browser.click("#trace").await;
     browser.wait_for("#traced", &["dropped by route 2", "public.outbox", "resend"]).await;
     browser.evaluate("document.querySelector('#outcome').value = 'refused'").await;
@@ -94,8 +100,9 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
     let width = browser.evaluate("document.documentElement.scrollWidth").await;
     assert_eq!(width, 400, "it scrolls sideways");
 
-    // A page that cannot be seen asks nothing, and asks at once when it can be seen again.
-    let asks = |hidden: bool| {
+    // A hidden page sends no request, and sends one as soon as it is visible again. The script sets `document.hidden`, and
+    // returns the number of requests that this causes.
+    let count_requests_with_hidden = |hidden: bool| {
         format!(
             "(() => {{
                let asked = 0;
@@ -108,8 +115,8 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
              }})()"
         )
     };
-    assert_eq!(browser.evaluate(&asks(true)).await, 0);
-    assert_eq!(browser.evaluate(&asks(false)).await, 1);
+    assert_eq!(browser.evaluate(&count_requests_with_hidden(true)).await, 0);
+    assert_eq!(browser.evaluate(&count_requests_with_hidden(false)).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,19 +125,22 @@ async fn every_state_is_shown_with_its_cause_and_what_to_type() {
     let mut browser = Browser::start().await;
     let mut first = Relay::streaming(&settings).await;
 
-    let second = settings.clone().with_free_http_port();
-    let mut standby = Relay::start(&second);
+    let standby_settings = settings.clone().with_free_http_port();
+    let mut standby = Relay::start(&standby_settings);
     standby.wait_state("standby").await;
-    browser.open(&address(&second)).await;
+    browser.open(&address(&standby_settings)).await;
     browser.wait_for("#state", &["standby"]).await;
+    // The expected texts "slot" and "the window" omit their first letter, so that its case does not matter.
     browser.wait_for("#sentence", &["lot", "is held by client"]).await;
     assert!(standby.terminate().await.success());
     browser.wait_for("#state", &["no response"]).await;
 
+    // Invoices have no route. Only one can be parked, so the others fill the window and block the relay.
     assert!(first.terminate().await.success());
-    let few = settings.clone().with("parking", json!({"max_events": 1}));
+    let limited_parking = settings.clone().with("parking", json!({"max_events": 1}));
     let mut blocked =
-        Relay::streaming(&few.with("source.postgres.window", json!({"events": 10}))).await;
+        Relay::streaming(&limited_parking.with("source.postgres.window", json!({"events": 10})))
+            .await;
     for n in 1..=20 {
         database.insert("invoice", &n.to_string(), n).await;
     }

@@ -1,4 +1,4 @@
-//! Outgoing HTTP and the proxy variables.
+//! Tests how outgoing HTTP requests follow the environment variables `http_proxy`, `HTTPS_PROXY` and `NO_PROXY`.
 
 use std::process::Stdio;
 
@@ -7,8 +7,9 @@ use tokio::process::Command;
 
 use crate::support::{Certificates, HttpMock, free_port};
 
-/// All that a command prints, with only these variables set.
-async fn printed(words: &[&str], receiver: &str, environment: &[(&str, &str)]) -> String {
+/// Runs `pgoutbox` with trace logging and no other variables than `environment`, and returns its standard output and
+/// standard error. Its configuration sends alerts to the Alertmanager URL `receiver`.
+async fn printed(arguments: &[&str], receiver: &str, environment: &[(&str, &str)]) -> String {
     let config = json!({
         "source": {"postgres": {"url": "postgres://relay@127.0.0.1/unused"}},
         "sinks": {"out": {"stdout": {}}},
@@ -17,7 +18,7 @@ async fn printed(words: &[&str], receiver: &str, environment: &[(&str, &str)]) -
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, config.to_string()).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
-    command.args(words).arg("-c").arg(file.path()).stdin(Stdio::null());
+    command.args(arguments).arg("-c").arg(file.path()).stdin(Stdio::null());
     command.env_clear().env("PGOUTBOX_LOG", "trace").envs(environment.iter().copied());
     let output = command.output().await.unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
@@ -29,17 +30,18 @@ async fn requests_use_the_proxy_unless_the_host_is_exempt() {
     let server = HttpMock::start(accept).await;
     let proxy = HttpMock::start(accept).await;
     let receiver = format!("{}/am?tenant=a", server.url);
-    let through = ("http_proxy", &*proxy.url);
+    let proxy_variable = ("http_proxy", &*proxy.url);
 
-    printed(&["alerts", "test"], &receiver, &[through]).await;
+    printed(&["alerts", "test"], &receiver, &[proxy_variable]).await;
     let expected = format!("POST {}/am/api/v2/alerts?tenant=a ", server.url);
     assert!(proxy.take_requests()[0].starts_with(&expected));
     assert!(server.take_requests().is_empty());
 
-    printed(&["alerts", "test"], &receiver, &[through, ("NO_PROXY", "127.0.0.0/8")]).await;
+    printed(&["alerts", "test"], &receiver, &[proxy_variable, ("NO_PROXY", "127.0.0.0/8")]).await;
     assert!(server.take_requests()[0].starts_with("POST /am/api/v2/alerts?tenant=a "));
 
-    printed(&["status", "--url", &server.url], &receiver, &[through]).await;
+    // `status` connects to the relay directly, even without `NO_PROXY`.
+    printed(&["status", "--url", &server.url], &receiver, &[proxy_variable]).await;
     assert!(server.take_requests()[0].starts_with("GET /status "));
     assert!(proxy.take_requests().is_empty());
 }
@@ -49,7 +51,8 @@ async fn a_request_that_the_proxy_fails_is_sent_directly_with_a_warning() {
     let server = HttpMock::start(|_| (200, String::new())).await;
     let refusing = HttpMock::start(|_| (403, String::new())).await;
     let failing = HttpMock::start(|_| (502, String::new())).await;
-    for proxy in [&refusing.url, &failing.url, &format!("http://127.0.0.1:{}", free_port())] {
+    let unreachable_url = format!("http://127.0.0.1:{}", free_port());
+    for proxy in [&refusing.url, &failing.url, &unreachable_url] {
         let text = printed(&["alerts", "test"], &server.url, &[("http_proxy", proxy)]).await;
         assert!(text.contains("add the host to `NO_PROXY`"), "{text}");
         assert!(server.take_requests()[0].starts_with("POST /api/v2/alerts "));
@@ -59,12 +62,13 @@ async fn a_request_that_the_proxy_fails_is_sent_directly_with_a_warning() {
 #[tokio::test]
 async fn a_proxy_that_refuses_a_tunnel_is_named_without_its_password() {
     let proxy = HttpMock::start(|_| (407, String::new())).await;
+    // The proxy's password and the receiver's path are both the secret `hush`.
     let with_login = proxy.url.replace("//", "//relay:hush@");
     let certificates = Certificates::new("proxy", "localhost");
-    let authority = certificates.authority();
+    let ca_file = certificates.authority();
     let receiver = format!("https://127.0.0.1:{}/hush", free_port());
-    let environment =
-        [("HTTPS_PROXY", &*with_login), ("SSL_CERT_FILE", authority.to_str().unwrap())];
+    let environment = [("HTTPS_PROXY", &*with_login), ("SSL_CERT_FILE", ca_file.to_str().unwrap())];
+
     let text = printed(&["alerts", "test"], &receiver, &environment).await;
     assert!(text.contains("cannot connect through the proxy `127.0.0.1:"), "{text}");
     assert!(!text.contains("hush"), "{text}");

@@ -1,4 +1,4 @@
-//! `pgoutbox status`, against relays as they are.
+//! Tests the output and exit code of `pgoutbox status`, with and without `--watch`, against real relays in various states.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -18,7 +18,7 @@ on_postgres!(
     watching_on_a_terminal_keeps_the_state_in_sight
 );
 
-/// A relay to standard output that `init` has prepared.
+/// Creates and initializes an outbox. Returns it with the settings of a relay that delivers to standard output.
 async fn scene(server: Server) -> (Database, Settings) {
     let database = Database::create(server, "status").await;
     database.create_outbox().await;
@@ -28,18 +28,18 @@ async fn scene(server: Server) -> (Database, Settings) {
     (database, settings)
 }
 
-/// Exit code, standard output and standard error of `pgoutbox status`.
+/// Runs `pgoutbox status`, and returns its exit code, standard output and standard error.
 fn status(settings: &Settings, arguments: &[&str]) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = Relay::command(settings, "status", arguments);
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (status.code(), text(stdout), text(stderr))
 }
 
-/// What stands behind a label.
+/// Returns the rest of the line of `stdout` that starts with `label`. The command pads its labels to 12 columns.
 #[track_caller]
-fn line<'a>(shown: &'a str, label: &str) -> &'a str {
-    let found = shown.lines().find_map(|line| line.strip_prefix(&format!("{label:12}")));
-    found.unwrap_or_else(|| panic!("no `{label}` in:\n{shown}"))
+fn line<'a>(stdout: &'a str, label: &str) -> &'a str {
+    let found = stdout.lines().find_map(|line| line.strip_prefix(&format!("{label:12}")));
+    found.unwrap_or_else(|| panic!("no `{label}` in:\n{stdout}"))
 }
 
 async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
@@ -50,25 +50,25 @@ async fn a_relay_that_streams_is_shown_and_ready(server: Server) {
     database.wait_confirmed(database.wal_end().await).await;
     wait_until("the relay to tell of it", async || {
         let status = relay.status().await?;
-        let is_read = status.pointer("/monitor/walsender/pid")?.is_u64();
-        (is_read && status["sinks"][0]["delivered"] == 1).then_some(())
+        let has_walsender = status.pointer("/monitor/walsender/pid")?.is_u64();
+        (has_walsender && status["sinks"][0]["delivered"] == 1).then_some(())
     })
     .await;
 
-    let (code, shown, errors) = status(&settings, &[]);
-    assert_eq!((code, errors.as_str()), (Some(0), ""), "{shown}");
-    assert_eq!(line(&shown, "state"), "streaming");
-    assert!(line(&shown, "relay").starts_with("orders, version "), "{shown}");
-    assert_eq!(line(&shown, "events"), "received 0.0/s, delivered 0.0/s");
-    assert_eq!(line(&shown, "held by"), "nothing");
-    assert_eq!(line(&shown, "sinks"), "out: connected, delivered 1");
-    assert_eq!(line(&shown, "last error"), "none");
-    let of_slot = format!("{}: active (pid ", database.name());
-    assert!(line(&shown, "slot").starts_with(&of_slot), "{shown}");
-    assert!(line(&shown, "walsender").contains("async"), "{shown}");
-    assert!(!shown.contains('\x1b'), "no colour in a pipe: {shown:?}");
+    let (code, stdout, stderr) = status(&settings, &[]);
+    assert_eq!((code, stderr.as_str()), (Some(0), ""), "{stdout}");
+    assert_eq!(line(&stdout, "state"), "streaming");
+    assert!(line(&stdout, "relay").starts_with("orders, version "), "{stdout}");
+    assert_eq!(line(&stdout, "events"), "received 0.0/s, delivered 0.0/s");
+    assert_eq!(line(&stdout, "held by"), "nothing");
+    assert_eq!(line(&stdout, "sinks"), "out: connected, delivered 1");
+    assert_eq!(line(&stdout, "last error"), "none");
+    let slot_prefix = format!("{}: active (pid ", database.name());
+    assert!(line(&stdout, "slot").starts_with(&slot_prefix), "{stdout}");
+    assert!(line(&stdout, "walsender").contains("async"), "{stdout}");
+    assert!(!stdout.contains('\x1b'), "no colour in a pipe: {stdout:?}");
 
-    // As a document, and without the configuration.
+    // `--json` prints the status document, and `--url` overrides the configured address.
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let (code, document, _) =
         status(&settings.with("http.listen", "off"), &["--json", "--url", &url]);
@@ -92,16 +92,17 @@ async fn a_relay_that_an_event_halts_is_shown_with_the_way_out(server: Server) {
     })
     .await;
 
-    let (code, shown, errors) = status(&settings, &[]);
-    assert_eq!((code, errors.as_str()), (Some(1), ""), "{shown}");
-    assert!(line(&shown, "alerts").starts_with("critical PgoutboxHalted"), "{shown}");
-    assert_eq!(line(&shown, "state"), "halted");
-    assert!(line(&shown, "critical").contains(&id), "{shown}");
-    let way_out = "pgoutbox parked skip";
-    assert!(shown.lines().any(|it| it.contains("fix: ") && it.contains(way_out)), "{shown}");
-    assert!(line(&shown, "unsettled").starts_with("1 event ("), "{shown}");
-    assert!(line(&shown, "held by").starts_with(&format!("event `{id}`")), "{shown}");
-    assert!(!shown.contains("last error"), "the reason says it: {shown}");
+    let (code, stdout, stderr) = status(&settings, &[]);
+    assert_eq!((code, stderr.as_str()), (Some(1), ""), "{stdout}");
+    assert!(line(&stdout, "alerts").starts_with("critical PgoutboxHalted"), "{stdout}");
+    assert_eq!(line(&stdout, "state"), "halted");
+    assert!(line(&stdout, "critical").contains(&id), "{stdout}");
+    let fix_command = "pgoutbox parked skip";
+    assert!(stdout.lines().any(|it| it.contains("fix: ") && it.contains(fix_command)), "{stdout}");
+    assert!(line(&stdout, "unsettled").starts_with("1 event ("), "{stdout}");
+    assert!(line(&stdout, "held by").starts_with(&format!("event `{id}`")), "{stdout}");
+    // The last error is omitted, because it would repeat the reason for the halt.
+    assert!(!stdout.contains("last error"), "the reason says it: {stdout}");
 }
 
 async fn a_parked_event_is_shown_with_what_to_type_and_the_relay_is_ready(server: Server) {
@@ -113,11 +114,11 @@ async fn a_parked_event_is_shown_with_what_to_type_and_the_relay_is_ready(server
     database.wait_parked([1]).await;
     relay.wait_status("a parked event", |it| it["parked"]["events"] == 1).await;
 
-    let (code, shown, errors) = status(&settings, &[]);
-    assert_eq!((code, errors.as_str()), (Some(0), ""), "{shown}");
-    assert_eq!(line(&shown, "state"), "streaming");
-    assert!(line(&shown, "parked").starts_with("1 event has been parked since "), "{shown}");
-    assert_eq!(line(&shown, "held by"), "nothing");
+    let (code, stdout, stderr) = status(&settings, &[]);
+    assert_eq!((code, stderr.as_str()), (Some(0), ""), "{stdout}");
+    assert_eq!(line(&stdout, "state"), "streaming");
+    assert!(line(&stdout, "parked").starts_with("1 event has been parked since "), "{stdout}");
+    assert_eq!(line(&stdout, "held by"), "nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,10 +126,13 @@ async fn a_relay_that_does_not_run_is_one_clear_error() {
     let (_database, settings) = scene(Server::Newest).await;
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     for arguments in [&[][..], &["--json"]] {
-        let (code, shown, errors) = status(&settings, arguments);
-        assert_eq!((code, shown.is_empty()), (Some(1), arguments == ["--json"]));
-        let [slot, error, fix] = Vec::from_iter(shown.lines().chain(errors.lines()))[..] else {
-            panic!("{errors}")
+        let (code, stdout, stderr) = status(&settings, arguments);
+        assert_eq!(code, Some(1));
+        // With `--json`, the line about the slot goes to standard error too.
+        let is_json = arguments == ["--json"];
+        assert_eq!(stdout.is_empty(), is_json);
+        let [slot, error, fix] = Vec::from_iter(stdout.lines().chain(stderr.lines()))[..] else {
+            panic!("{stderr}")
         };
         assert!(slot.contains("of WAL retained"), "{slot}");
         assert!(
@@ -137,9 +141,11 @@ async fn a_relay_that_does_not_run_is_one_clear_error() {
         );
         assert!(fix.starts_with("  fix: ") && fix.contains("`pgoutbox run -c "), "{fix}");
     }
-    let (code, _, errors) = status(&settings.with("http.listen", "off"), &[]);
-    assert_eq!(code, Some(2), "{errors}");
-    assert!(errors.contains("`http.listen` is `off`"), "{errors}");
+
+    // A disabled HTTP endpoint is a configuration error, which has exit code 2.
+    let (code, _, stderr) = status(&settings.with("http.listen", "off"), &[]);
+    assert_eq!(code, Some(2), "{stderr}");
+    assert!(stderr.contains("`http.listen` is `off`"), "{stderr}");
 }
 
 async fn watching_goes_on_while_the_relay_is_away_and_ends_cleanly(server: Server) {
@@ -147,19 +153,22 @@ async fn watching_goes_on_while_the_relay_is_away_and_ends_cleanly(server: Serve
     let mut relay = Relay::streaming(&settings).await;
     let mut watch = Watch::start(&settings);
     watch.wait_for("state       streaming").await;
+
     assert!(relay.terminate().await.success());
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     watch.wait_for(&format!("error: the relay at `{url}` is not running")).await;
     let mut relay = Relay::streaming(&settings).await;
     watch.wait_for("state       streaming").await;
+
     watch.process.signal("INT");
-    let end = watch.process.wait().await;
-    assert_eq!(end.code(), Some(0));
+    let exit_status = watch.process.wait().await;
+    assert_eq!(exit_status.code(), Some(0));
     assert!(!watch.lines.lock().unwrap().concat().contains('\x1b'), "no cursor in a pipe");
     assert!(relay.terminate().await.success());
 }
 
-/// On one of 30 columns and 5 rows: the first four lines, cut off, and how many are left out.
+/// On a terminal of 30 columns and 5 rows, a frame has only the first lines, truncated to that width, and a last line
+/// that says how many were omitted.
 async fn watching_on_a_terminal_keeps_the_state_in_sight(server: Server) {
     let (_database, settings) = scene(server).await;
     let mut relay = Relay::streaming(&settings).await;
@@ -168,15 +177,20 @@ async fn watching_on_a_terminal_keeps_the_state_in_sight(server: Server) {
     let shell = format!("stty columns 30 rows 5 && exec '{program}' status --watch --url {url}");
     let mut terminal = Command::new("script");
     terminal.args(["--quiet", "--flush", "--command", &shell, "/dev/null"]).env("NO_COLOR", "1");
-    // It says how it was ended.
+    // `script` provides the terminal. It would report on standard error that it was terminated.
     terminal.stderr(Stdio::null());
     let mut watch = Watch::of(&mut terminal);
+
+    // The text of each line follows the escape sequence that erases the line, and a frame's last line starts with `…`.
+    // Wait for two such lines, so that a whole frame is collected between them.
     watch.wait_for("\x1b[K… ").await;
     watch.wait_for("\x1b[K… ").await;
     let lines = watch.lines.lock().unwrap().clone();
-    let end = lines.iter().rposition(|line| line.starts_with("\x1b[K… ")).unwrap();
-    let texts: Vec<_> =
-        lines[..=end].iter().map(|line| line.trim_end().rsplit_once("\x1b[K").unwrap().1).collect();
+    let frame_end = lines.iter().rposition(|line| line.starts_with("\x1b[K… ")).unwrap();
+    let texts: Vec<_> = lines[..=frame_end]
+        .iter()
+        .map(|line| line.trim_end().rsplit_once("\x1b[K").unwrap().1)
+        .collect();
     let [.., relay_line, state, events, more] = texts[..] else { panic!("{lines:?}") };
     assert!(relay_line.starts_with("relay       orders, version"), "{lines:?}");
     assert_eq!((relay_line.chars().count(), relay_line.chars().last()), (30, Some('…')));
@@ -188,14 +202,15 @@ async fn watching_on_a_terminal_keeps_the_state_in_sight(server: Server) {
     assert!(relay.terminate().await.success());
 }
 
-/// `pgoutbox status --watch` with a pipe as its output.
+/// A running `pgoutbox status --watch`, whose output a background thread collects.
 struct Watch {
     process: Process,
-    /// What it has printed and no test has looked at.
+    /// The lines printed since the latest call of `wait_for_line` began.
     lines: Arc<Mutex<Vec<String>>>,
 }
 
 impl Watch {
+    /// Starts the command with a pipe as its standard output.
     fn start(settings: &Settings) -> Self {
         let url = format!("http://127.0.0.1:{}", settings.http_port());
         let mut command = Command::new(env!("CARGO_BIN_EXE_pgoutbox"));
@@ -206,20 +221,20 @@ impl Watch {
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let lines = Arc::new(Mutex::new(Vec::new()));
-        let sink = Arc::clone(&lines);
+        let collected = Arc::clone(&lines);
         thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                sink.lock().unwrap().push(line);
+                collected.lock().unwrap().push(line);
             }
         });
         Self { process: Process::new(child), lines }
     }
 
-    /// Waits for a new line that begins like this.
-    async fn wait_for(&mut self, begin: &str) {
+    /// Discards the lines collected so far, and waits for a new one that starts with `prefix`.
+    async fn wait_for(&mut self, prefix: &str) {
         self.lines.lock().unwrap().clear();
-        wait_until(&format!("a line `{begin}`"), async || {
-            self.lines.lock().unwrap().iter().any(|line| line.starts_with(begin)).then_some(())
+        wait_until(&format!("a line `{prefix}`"), async || {
+            self.lines.lock().unwrap().iter().any(|line| line.starts_with(prefix)).then_some(())
         })
         .await;
     }
@@ -234,15 +249,18 @@ async fn a_polling_relay_is_drained_until_an_event_is_parked(server: Server) {
         .with("monitor.interval", "100ms")
         .with("routes", json!([{"match": {"aggregate_type": "order"}}]));
     Relay::init(&settings, &database.admin_url());
-    let shown = || String::from_utf8(Relay::command(&settings, "status", &[]).stdout).unwrap();
+    let status_output =
+        || String::from_utf8(Relay::command(&settings, "status", &[]).stdout).unwrap();
     database.insert("order", "a", 1).await;
     let mut relay = Relay::start(&settings);
     relay.wait_printed(1).await;
-    wait_until("the relay to be drained", async || shown().contains("; caught up ").then_some(()))
-        .await;
+    wait_until("the relay to be drained", async || {
+        status_output().contains("; caught up ").then_some(())
+    })
+    .await;
 
     database.insert("unmatched", "b", 2).await;
     relay.wait_status("a parked event", |status| status["parked"]["events"] == 1).await;
-    let shown = shown();
-    assert!(shown.contains("parked") && !shown.contains("caught up"), "{shown}");
+    let stdout = status_output();
+    assert!(stdout.contains("parked") && !stdout.contains("caught up"), "{stdout}");
 }

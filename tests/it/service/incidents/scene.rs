@@ -1,4 +1,5 @@
-//! A relay with two brokers, to which each incident can happen.
+//! Provides the fixture of the incident tests: a relay that delivers to Kafka and RabbitMQ through proxies, with methods
+//! that cause and resolve each [`Incident`].
 
 use serde_json::json;
 
@@ -8,7 +9,7 @@ use crate::support::{
     Settings, Topics, kafka_brokers,
 };
 
-/// The metrics of every alert that an incident raises within two minutes by default.
+/// The metrics of every alert that an incident raises within two minutes by default. The fixture shortens their delays.
 const METRICS: [&str; 8] = [
     "sinks_disconnected",
     "manual_table_gaps",
@@ -23,33 +24,37 @@ const METRICS: [&str; 8] = [
 pub(super) struct Scene {
     pub(super) relay: Relay,
     pub(super) settings: Settings,
+    /// The relay of shard 1, while it runs. Only a test of [`Incident::StoppedShard`] has one.
     other_shard: Option<Relay>,
     kafka: Proxy,
     rabbit: Proxy,
     database: Database,
+    /// These are kept only so that they outlive the relay.
     _servers: (Topics, Rabbit, PrivatePostgres),
 }
 
 impl Scene {
+    /// Starts a relay that is set up so that `incidents` can be caused later.
     pub(super) async fn new(incidents: &[Incident]) -> Self {
         let server =
             PrivatePostgres::start(Server::Newest, &[("max_slot_wal_keep_size", "1024")]).await;
         let database = Database::create_on(&server.cluster(), "incident").await;
         database.create_outbox().await;
-        // Without an order column, only an operator can close a gap.
+        // The gap test omits the columns that order the rows. The relay then cannot backfill, and waits for an operator.
         if !incidents.contains(&Incident::Gap) {
             database.sql().run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()").await;
         }
+
         let topics = Topics::named(&kafka_brokers(), database.name());
         let broker = Rabbit::create(RabbitVersion::Newest, "incident");
         topics.create("order", 1, 1, &[]).await;
         broker.create_exchange(EXCHANGE, "fanout", json!({}));
         broker.create_queue("tasks", QueueKind::Classic, json!({}));
         broker.bind(EXCHANGE, "tasks", "");
-        let kafka =
-            Proxy::start_for_broker(kafka_brokers().rsplit(':').next().unwrap().parse().unwrap())
-                .await;
-        let rabbit = Proxy::start(broker.node().port).await;
+        let kafka_port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();
+        let kafka_proxy = Proxy::start_for_broker(kafka_port).await;
+        let rabbit_proxy = Proxy::start(broker.node().port).await;
+
         let mut rules =
             METRICS.map(|metric| json!({metric: {"for": "1s", "clear_after": "0s"}})).to_vec();
         rules.push(json!({"slot_wal_status": {"severity": "critical", "clear_after": "0s"}}));
@@ -58,10 +63,11 @@ impl Scene {
             .with("source.postgres.slot", "orders")
             .with("source.postgres.publication", "orders")
             .with("source.postgres.window.events", 50)
-            // The limit that invalidates the slot would also shrink the budget, and could park the event of the outage.
+            // The low `max_slot_wal_keep_size` that invalidates the slot would also shrink the WAL budget. The relay could
+            // then park the event that waits for an unavailable broker, which would be a third incident.
             .with("source.postgres.wal_budget", "off")
-            .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", kafka.port()))
-            .with("sinks.tasks.rabbitmq.url", broker.relay_url_through(rabbit.port()))
+            .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", kafka_proxy.port()))
+            .with("sinks.tasks.rabbitmq.url", broker.relay_url_through(rabbit_proxy.port()))
             .with("routes", json!([
                 {"match": {"aggregate_type": "order"}, "sink": "events", "topic": topics.name("order")},
                 {"match": {"aggregate_type": "task"}, "sink": "tasks", "exchange": EXCHANGE},
@@ -70,25 +76,30 @@ impl Scene {
             .with("alerts.rules", rules)
             .with_shards(if has_shards { 2 } else { 1 })
             .with_short_waits();
-        let mut first = settings.clone();
+
+        // The rate limit keeps the backfill running until `resolve` reloads the settings without it.
+        let mut initial_settings = settings.clone();
         if incidents.contains(&Incident::Backfill) {
             database.sql().run(&insert("order", 4000)).await;
-            first = first.with("max_rate", 25);
+            initial_settings = initial_settings.with("max_rate", 25);
         }
         Relay::follow(
             &settings,
             &format!("pgoutbox init --existing send --url {}", database.admin_url()),
         );
         let other_shard = has_shards.then(|| Relay::start_shard(&settings, 1));
-        let mut relay =
-            if has_shards { Relay::start_shard(&first, 0) } else { Relay::start(&first) };
+        let mut relay = if has_shards {
+            Relay::start_shard(&initial_settings, 0)
+        } else {
+            Relay::start(&initial_settings)
+        };
         relay.wait_state("streaming").await;
         Self {
             relay,
             settings,
             other_shard,
-            kafka,
-            rabbit,
+            kafka: kafka_proxy,
+            rabbit: rabbit_proxy,
             database,
             _servers: (topics, broker, server),
         }
@@ -117,11 +128,13 @@ impl Scene {
                 self.limit_wal("1GB").await;
             }
             Incident::Gap => {
+                // The slot misses the rows that are inserted while the table is not published.
                 let alter = |verb| format!("ALTER PUBLICATION orders {verb} TABLE outbox");
                 sql.run(&[alter("DROP"), insert("order", 3), alter("ADD")].join("; ")).await;
             }
-            // It runs from the start.
+            // The backfill has been running since `new`.
             Incident::Backfill => {}
+            // No route matches invoices.
             Incident::Parked => sql.run(&insert("invoice", 8)).await,
             Incident::StoppedShard => {
                 assert!(self.other_shard.take().unwrap().terminate().await.success());
@@ -149,10 +162,8 @@ impl Scene {
                 assert!(skipped.status.success(), "{skipped:?}");
             }
             Incident::StoppedShard => {
-                self.other_shard
-                    .insert(Relay::start_shard(&self.settings, 1))
-                    .wait_state("streaming")
-                    .await;
+                let restarted = self.other_shard.insert(Relay::start_shard(&self.settings, 1));
+                restarted.wait_state("streaming").await;
             }
         }
     }
@@ -166,6 +177,7 @@ impl Scene {
     }
 }
 
+/// Returns a statement that inserts `rows` events, each with its own key and the payload "private".
 fn insert(aggregate_type: &str, rows: u32) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT '{aggregate_type}', n, 'Created', '\"private\"' FROM generate_series(1, {rows}) n"

@@ -1,4 +1,5 @@
-//! What somebody else's page or machine can do with the endpoint: nothing.
+//! Tests that the HTTP endpoint rejects requests from other websites, and requests without the configured token, so
+//! that they can neither read nor change anything.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -8,55 +9,67 @@ use crate::support::{Browser, Relay, Settings};
 
 const JSON: &str = "Content-Type: application/json";
 const HOME: &str = "Host: localhost";
+/// A body for `POST /parked` that skips every parked event.
 const SKIP: &str = r#"{"skip": {"filter": {"all": true}, "reason": "mine", "by": ""}}"#;
 
-/// The whole answer to a request with these lines in its head.
-async fn send(settings: &Settings, first: &str, head: &[&str], body: &str) -> String {
+/// Sends a raw HTTP request to the relay, and returns the whole response, including its status line and headers.
+async fn send(settings: &Settings, method_and_path: &str, headers: &[&str], body: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", settings.http_port())).await.unwrap();
-    let head = head.join("\r\n");
+    let headers = headers.join("\r\n");
     let length = body.len();
-    let request = format!("{first} HTTP/1.1\r\n{head}\r\nContent-Length: {length}\r\n\r\n{body}");
+    let request = format!(
+        "{method_and_path} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{body}"
+    );
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_from_elsewhere_reads_or_changes_anything() {
     let (database, settings) = scene("attacks").await;
     let _relay = Relay::streaming(&settings).await;
+    // No route matches an invoice, so it is parked. It must still be parked at the end.
     database.insert("invoice", "a", 1).await;
     database.wait_parked([1]).await;
-    // A name that its owner has pointed at this machine: for a browser that is the same site.
-    let rebound = "Host: evil.example:7432";
-    let stranger = "Origin: http://evil.example";
-    for (what, first, head, body, code) in [
-        ("DNS rebinding", "GET /page.json", &[rebound][..], "", 403),
-        ("DNS rebinding", "POST /parked", &[rebound, JSON], SKIP, 403),
-        ("DNS rebinding", "POST /check", &[rebound, JSON], "{}", 403),
+
+    // In DNS rebinding, an attacker points their own domain at this machine, so the browser sees a same-origin request.
+    let rebound_host = "Host: evil.example:7432";
+    let foreign_origin = "Origin: http://evil.example";
+    for (label, method_and_path, headers, body, expected_status) in [
+        ("DNS rebinding", "GET /page.json", &[rebound_host][..], "", 403),
+        ("DNS rebinding", "POST /parked", &[rebound_host, JSON], SKIP, 403),
+        ("DNS rebinding", "POST /check", &[rebound_host, JSON], "{}", 403),
         ("a form", "POST /parked", &[HOME, "Content-Type: text/plain"], SKIP, 415),
         ("a form", "POST /check", &[HOME], "{}", 415),
-        ("a script", "POST /parked", &[HOME, JSON, stranger], SKIP, 403),
+        ("a script", "POST /parked", &[HOME, JSON, foreign_origin], SKIP, 403),
         ("a frame", "POST /parked", &[HOME, JSON, "Origin: null"], SKIP, 403),
         ("an image", "POST /check", &[HOME, JSON, "Sec-Fetch-Site: cross-site"], "{}", 403),
-        ("whether it may", "OPTIONS /parked", &[HOME, stranger], "", 405),
+        // This is a CORS preflight request.
+        ("whether it may", "OPTIONS /parked", &[HOME, foreign_origin], "", 405),
         ("a header in the path", "GET /%0d%0aSet-Cookie:%20a=b", &[HOME], "", 404),
         ("the page itself", "GET /page.json", &[HOME], "", 200),
     ] {
-        let answer = send(&settings, first, head, body).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{what}: {first}: {answer}");
-        let answer = answer.to_lowercase();
-        assert!(!answer.contains("set-cookie") && !answer.contains("access-control"), "{answer}");
+        let response = send(&settings, method_and_path, headers, body).await;
         assert!(
-            answer.contains("frame-ancestors 'none'") && answer.contains("nosniff"),
-            "{answer}"
+            response.starts_with(&format!("HTTP/1.1 {expected_status}")),
+            "{label}: {method_and_path}: {response}"
+        );
+        let response = response.to_lowercase();
+        assert!(
+            !response.contains("set-cookie") && !response.contains("access-control"),
+            "{response}"
+        );
+        assert!(
+            response.contains("frame-ancestors 'none'") && response.contains("nosniff"),
+            "{response}"
         );
     }
     assert_eq!(database.parked("parked").await, [1]);
 }
 
-/// With a token in the configuration, even looking needs it. It is typed once.
+/// If `http.token` is set, even reading requires it. The user enters it once, and it then also authorizes changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_token_the_page_shows_nothing_without_it() {
     let (database, settings) = scene("token").await;
@@ -64,9 +77,13 @@ async fn with_a_token_the_page_shows_nothing_without_it() {
     let _relay = Relay::streaming(&settings).await;
     database.insert("invoice", "a", 1).await;
     database.wait_parked([1]).await;
-    for head in [&[HOME][..], &[HOME, "Authorization: Bearer open-barley"]] {
-        let answer = send(&settings, "GET /page.json", head, "").await;
-        assert!(answer.starts_with("HTTP/1.1 401") && !answer.contains("has been"), "{answer}");
+    for headers in [&[HOME][..], &[HOME, "Authorization: Bearer open-barley"]] {
+        let response = send(&settings, "GET /page.json", headers, "").await;
+        // The response must not reveal the text "1 event has been parked".
+        assert!(
+            response.starts_with("HTTP/1.1 401") && !response.contains("has been"),
+            "{response}"
+        );
     }
 
     let mut browser = Browser::start().await;

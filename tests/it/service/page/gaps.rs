@@ -1,8 +1,8 @@
-//! The list of table gaps.
+//! Tests the web UI's list of tables that have a gap.
 
 use super::*;
 
-/// Adds gaps to the relay's responses.
+/// A script that wraps the page's `fetch` to add fake gaps to the relay's responses. One name has HTML that must be escaped.
 const WITH_GAPS: &str = "
 window.realFetch = fetch;
 window.fetch = async (...request) => Response.json({

@@ -1,4 +1,4 @@
-//! The pictures in README.md, made from the real thing: `make pictures`.
+//! Takes the README's screenshots of the web UI and of `pgoutbox status` from a running relay. `make pictures` runs it.
 
 use std::fs;
 use std::path::Path;
@@ -14,9 +14,10 @@ use crate::support::{
     Browser, Database, PrivatePostgres, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-/// So that the charts have something to show.
+/// How long the relay runs before the screenshots, so that the charts have data.
 const MINUTES: u64 = 3;
 
+/// Inserts a random number of plausible order and payment events, between 1 and 13.
 const ORDERS: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
     SELECT (ARRAY['order', 'order', 'payment'])[1 + n % 3], 'ord-' || n * 37 % 500,
            (ARRAY['OrderPlaced', 'OrderPaid', 'PaymentReceived'])[1 + n % 3], '{}'
@@ -32,8 +33,8 @@ async fn pictures_are_made_anew() {
     database.create_outbox().await;
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
     let topics = Topics::named(&kafka_brokers(), "shop.events.");
-    for word in ["order", "payment"] {
-        topics.create(word, 1, 1, &[]).await;
+    for suffix in ["order", "payment"] {
+        topics.create(suffix, 1, 1, &[]).await;
     }
     let settings = Settings::new(&database, &topics)
         .with("source.postgres.slot", "pgoutbox_orders")
@@ -41,49 +42,54 @@ async fn pictures_are_made_anew() {
         .with("monitor", json!({"interval": "1s"}));
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
+
     let is_done = AtomicBool::new(false);
-    let write = async {
+    let write_events = async {
         while !is_done.load(Ordering::Relaxed) {
             database.sql().run(ORDERS).await;
             sleep(Duration::from_millis(100)).await;
         }
     };
-    let look = async {
+    let take_screenshots = async {
         sleep(Duration::from_secs(60 * MINUTES)).await;
         let mut browser = Browser::start().await;
         browser.resize(1000, 872).await;
         browser.open(&address(&settings)).await;
         browser.wait_for("#sinks .destination", &["ms"]).await;
         browser.wait_for("#events li:nth-child(9)", &["acknowledged"]).await;
+
         // Stall the next refresh, so that the height stays as measured.
         browser
             .evaluate("new Promise((done) => (window.fetch = () => new Promise(() => done())))")
             .await;
+        // Crop the page 12 pixels below the section with the charts of the last hour.
         let bottom = "Math.ceil(document.querySelector('#hour').getBoundingClientRect().bottom)";
         let bottom = browser.evaluate(bottom).await.as_u64().unwrap();
         browser.resize(1000, u32::try_from(bottom).unwrap() + 12).await;
         save("page.png", &browser.picture().await);
 
-        // On another thread, so that events keep flowing while rates are measured.
+        // Run `status` on another thread, so that events keep flowing while it measures the rates.
         let settings = settings.clone();
-        let terminal = tokio::task::spawn_blocking(move || terminal(&settings)).await.unwrap();
-        assert!(!terminal.contains(database.name()), "{terminal}");
-        let height = 36 + 19 * u32::try_from(terminal.lines().count() + 1).unwrap();
+        let status_text = tokio::task::spawn_blocking(move || terminal(&settings)).await.unwrap();
+        assert!(!status_text.contains(database.name()), "{status_text}");
+        // The HTML has 18 pixels of padding above and below, and 19 pixels for each line, including the prompt.
+        let height = 36 + 19 * u32::try_from(status_text.lines().count() + 1).unwrap();
         browser.resize(1000, height).await;
         browser.open("about:blank").await;
-        browser.evaluate(&format!("document.write({})", json!(html(&terminal)))).await;
+        browser.evaluate(&format!("document.write({})", json!(html(&status_text)))).await;
         save("status.png", &browser.picture().await);
         is_done.store(true, Ordering::Relaxed);
     };
-    tokio::join!(write, look);
+    tokio::join!(write_events, take_screenshots);
 }
 
+/// Writes a screenshot to `docs`, and checks that it is small enough to keep in the repository.
 fn save(name: &str, picture: &[u8]) {
     assert!(picture.len() < 150_000, "{name} has {} bytes", picture.len());
     fs::write(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name), picture).unwrap();
 }
 
-/// What `pgoutbox status` prints on a terminal.
+/// Returns what `pgoutbox status` prints on a terminal, including its ANSI color codes.
 fn terminal(settings: &Settings) -> String {
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let shell =
@@ -94,7 +100,7 @@ fn terminal(settings: &Settings) -> String {
     String::from_utf8(output.stdout).unwrap().replace('\r', "")
 }
 
-/// The same as HTML, with its colours.
+/// Renders terminal output as an HTML page, and converts the ANSI codes for green, yellow and red.
 fn html(terminal: &str) -> String {
     let mut text = terminal.replace('&', "&amp;").replace('<', "&lt;");
     for (code, colour) in [("32", "#53c690"), ("33", "#efb252"), ("31", "#ff8475")] {
