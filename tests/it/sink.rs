@@ -1,4 +1,4 @@
-//! Delivery to Kafka and RabbitMQ.
+//! Tests delivery to each kind of sink: Kafka, RabbitMQ, HTTP and NATS.
 
 pub(crate) mod kafka_sink;
 mod kafka_pool;

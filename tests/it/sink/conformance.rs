@@ -1,4 +1,8 @@
-//! The guarantees that every sink must keep, tested with the real binary. A new sink adds a [`Receiver`].
+//! Tests the guarantees that every sink must keep, with the real binary. A new sink adds a [`Receiver`] and a setup
+//! function.
+//!
+//! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of the events that must
+//! then be parked, so `[]` means that none is.
 
 use std::time::Duration;
 
@@ -12,9 +16,10 @@ use crate::support::{
     skip, wait_until,
 };
 
-/// Every receiver rejects a larger message.
+/// Every sink is set up to reject a message that is larger than this.
 const LIMIT: usize = 20_000;
 
+/// Defines a module for each test function, with one test per sink. That test passes it the sink's [`Setup`].
 macro_rules! on_every_sink {
     ($($test:ident),+) => { $(on_every_sink!($test: kafka, rabbitmq, http, nats);)+ };
     ($test:ident: $($sink:ident),+) => {
@@ -33,6 +38,7 @@ on_every_sink!(
     a_rejected_event_parks_only_its_key_and_commands_work
 );
 
+/// The broker or server behind a sink, from which a test reads what was delivered.
 enum Receiver {
     Kafka(Topics),
     RabbitMq { reader: Box<RabbitReader>, _vhost: Rabbit },
@@ -41,6 +47,7 @@ enum Receiver {
 }
 
 impl Receiver {
+    /// Returns the number of every event received so far, in order of arrival.
     async fn numbers(&mut self) -> Vec<u32> {
         match self {
             Self::Kafka(topics) => Reader::new(topics)
@@ -52,18 +59,15 @@ impl Receiver {
                 reader.read_to_end().await.iter().map(|it| number(&it.body)).collect()
             }
             Self::Http(server) => server.read(0).iter().map(|it| number(&it.body)).collect(),
-            Self::Nats(server) => server
-                .streams()
-                .await
-                .read("S", 0)
-                .await
-                .iter()
-                .map(|it| number(&it.body))
-                .collect(),
+            Self::Nats(server) => {
+                let messages = server.streams().await.read("S", 0).await;
+                messages.iter().map(|it| number(&it.body)).collect()
+            }
         }
     }
 }
 
+/// An outbox whose sink `out` reaches the receiver through the proxy, which lets a test inject network faults.
 type Setup = (SinkOutbox, Proxy, Receiver);
 
 fn port(url: &str) -> u16 {
@@ -74,6 +78,7 @@ async fn kafka() -> Setup {
     let topics = Topics::new(&kafka_brokers(), "conformance");
     let proxy = Proxy::start_for_broker(port(&kafka_brokers())).await;
     topics.create("order", 1, 1, &[("max.message.bytes", &LIMIT.to_string())]).await;
+    // The topic's limit applies to a compressed batch, so keep batches below it and padded events above it.
     let properties = json!({"compression.type": "none", "batch.size": LIMIT / 2});
     let sink = json!({"brokers": format!("127.0.0.1:{}", proxy.port()), "properties": properties});
     (
@@ -112,6 +117,7 @@ async fn http() -> Setup {
 
 async fn nats() -> Setup {
     let server = NatsServer::start("");
+    // The JetStream stream `S` stores the subjects of the default route.
     server
         .streams()
         .await
@@ -130,23 +136,26 @@ async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
     outbox.insert_many(0..100).await;
     outbox.settle([]).await;
 
-    // Whatever is confirmed while the receiver hears nothing is lost in the crash.
+    // Crash the relay while the proxy forwards nothing. Any event that it had wrongly confirmed would be lost.
     proxy.freeze();
     outbox.insert_many(100..300).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     relay.kill();
     proxy.reset();
     proxy.resume();
+
+    // Reset the connections while the restarted relay delivers.
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(300..600).await;
     proxy.reset();
     outbox.settle([]).await;
 
+    // An outage of the whole sink must not park any event.
     proxy.close().await;
     proxy.reset();
     outbox.insert_many(600..700).await;
     relay.wait_status("the outage", |it| it["sinks"][0]["connected"] == false).await;
-    assert_eq!(database.parked("parked").await, [0; 0]);
+    assert_eq!(database.parked("parked").await, Vec::<u32>::new());
     proxy.listen().await;
     outbox.settle([]).await;
     assert_complete_and_ordered(&receiver.numbers().await, 700);
@@ -160,7 +169,9 @@ async fn a_rejected_event_parks_only_its_key_and_commands_work(
     let database = &outbox.database;
     let (passed, output) = run(settings, "check", &[]);
     assert!(passed, "{output}");
+
     let _relay = Relay::streaming(settings).await;
+    // Event 0 is padded beyond the size limit. Event 1 has the same key, and is parked behind it.
     outbox.insert_with("a", 0, LIMIT, json!({})).await;
     database.insert("order", "a", 1).await;
     database.insert("order", "b", 2).await;
@@ -174,6 +185,7 @@ async fn a_rejected_event_parks_only_its_key_and_commands_work(
     assert!(passed && output.contains("delivered"), "{output}");
     let (passed, output) = run(settings, "resend", &["--key", "b"]);
     assert!(passed, "{output}");
+    // The receiver's deduplication must not discard the resent event.
     wait_until("a copy that is not deduplicated", async || {
         (receiver.numbers().await == [2, 1, 2]).then_some(())
     })
@@ -198,12 +210,16 @@ async fn a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window(
     if matches!(receiver, Receiver::RabbitMq { .. }) {
         settings = settings.with("sinks.out.rabbitmq.confirm_timeout", "10s");
     }
+
+    // A slow sink only delays its events.
     let mut relay = Relay::streaming(&settings).await;
     proxy.slow_down(Duration::from_millis(100));
     outbox.insert_many(0..200).await;
     outbox.settle([]).await;
     assert!(!relay.log().contains("cannot be delivered"), "{}", relay.log());
 
+    // The hanging sink's events fill the window: 200 are delivered, and 100 more fit. The event for the healthy sink
+    // arrives once the circuit breaker has opened and they are parked.
     proxy.freeze();
     outbox.insert_many(200..600).await;
     relay.wait_status("a full window", |it| it["events_received"].as_u64() >= Some(300)).await;
@@ -212,6 +228,7 @@ async fn a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window(
     let status =
         relay.wait_status("the breaker", |it| it.to_string().contains("open_breakers")).await;
     assert_eq!(status["state"], "streaming");
+
     proxy.reset();
     proxy.resume();
     outbox.settle([]).await;

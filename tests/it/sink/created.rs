@@ -1,4 +1,4 @@
-//! Topics, exchanges and queues that are missing, and made as the configuration says.
+//! Tests that the relay creates missing Kafka topics and RabbitMQ exchanges and queues, if it is configured to.
 
 use serde_json::json;
 
@@ -14,7 +14,7 @@ on_postgres!(
 );
 on_rabbitmq!(missing_exchanges_and_queues_are_created_before_their_first_event);
 
-/// The shared broker would make them by itself, with six partitions.
+/// The shared broker would create a topic automatically with six partitions, so two prove that the relay created it.
 async fn missing_topics_are_created_before_their_first_event(server: Server) {
     let database = Database::create(server, "created").await;
     database.create_outbox().await;
@@ -29,10 +29,13 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
         .with("sinks.events.kafka.create_topics", create)
         .with("routes", routes);
     Relay::init(&settings, &database.admin_url());
-    let how = "`run` creates it with 2 partitions, `retention.ms=864000001`";
-    check(&settings).await.fix("ok", &[&orders, how]);
+
+    // `check` announces the topic, but must not create it.
+    let announcement = "`run` creates it with 2 partitions, `retention.ms=864000001`";
+    check(&settings).await.fix("ok", &[&orders, announcement]);
     assert!(!topics.exists("orders"), "created by a look");
 
+    // A topic with a fixed name is created at startup, and one from a template when its first event arrives.
     let _relay = Relay::streaming(&settings).await;
     wait_until("the topic, before there is an event", async || {
         topics.exists("orders").then_some(())
@@ -50,9 +53,9 @@ async fn a_topic_that_may_not_be_created_halts_until_it_may(server: Server) {
     let kafka = PrivateKafka::lent().await;
     let topics = Topics::new(&kafka.brokers(), "created");
     let allow = |operations: &[&str]| {
-        let who = ["--add", "--allow-principal", "User:relay"];
-        let what = ["--topic", topics.prefix(), "--resource-pattern-type", "prefixed"];
-        kafka.acl(&[&who, operations, &what].concat());
+        let principal = ["--add", "--allow-principal", "User:relay"];
+        let resource = ["--topic", topics.prefix(), "--resource-pattern-type", "prefixed"];
+        kafka.acl(&[&principal, operations, &resource].concat());
     };
     allow(&["--operation", "Write", "--operation", "Describe"]);
     let mut settings = Settings::new(&database, &topics)
@@ -63,11 +66,13 @@ async fn a_topic_that_may_not_be_created_halts_until_it_may(server: Server) {
         settings = settings.with_kafka_property(name, value);
     }
     Relay::init(&settings, &database.admin_url());
+
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "1", 1).await;
-    let create = format!("--operation Create --topic {}", topics.name("order"));
-    relay.wait_for_log(&["cannot be created: not authorized", &create]).await;
+    let suggested_acl = format!("--operation Create --topic {}", topics.name("order"));
+    relay.wait_for_log(&["cannot be created: not authorized", &suggested_acl]).await;
     relay.wait_state("halted").await;
+
     allow(&["--operation", "Create"]);
     Reader::new(&topics).read_count(1);
     relay.wait_state("streaming").await;
@@ -86,6 +91,8 @@ async fn missing_exchanges_and_queues_are_created_before_their_first_event(versi
         .with("sinks.tasks.rabbitmq.create", json!({"queues": {"${exchange}.all": "a.*"}}))
         .with("routes", routes);
     Relay::init(&settings, &database.admin_url());
+
+    // At first, the relay's RabbitMQ user has no permission to create anything.
     let mut relay = Relay::streaming(&settings).await;
     let fix = "rabbitmqctl set_permissions";
     relay
@@ -99,6 +106,7 @@ async fn missing_exchanges_and_queues_are_created_before_their_first_event(versi
     {
         checked.fix("ok", &[missing, "does not exist yet: `run` creates it"]);
     }
+
     for (n, aggregate_type) in (0..).zip(["order", "payment", "shipment", "shipment"]) {
         database.insert(aggregate_type, "1", n).await;
     }

@@ -1,4 +1,7 @@
-//! Destinations that hang, throttle or fail for some keys. The simulation checks the timing.
+//! Tests destinations that hang, throttle or fail for some keys. The simulation checks the timing of these cases.
+//!
+//! Each event has a number in its payload. Unless a test gives each event its own key, event `n` has the key `n % 20`.
+//! Waiting for the outbox to settle takes the numbers of the events that must then be parked, so `[]` means that none is.
 
 use std::process::Command;
 
@@ -12,6 +15,7 @@ use crate::support::{
     wait_until,
 };
 
+/// Returns the numbers of the events that the webhook has accepted, except for the first `skipped` ones.
 fn numbers(server: &WebhookServer, skipped: usize) -> Vec<u32> {
     server.read(skipped).iter().map(|it| number(&it.body)).collect()
 }
@@ -22,20 +26,25 @@ async fn a_hanging_path_is_parked_with_few_attempts_and_shown_as_an_open_breaker
     server.respond_with(|it| if it.destination.contains("report") { HANG } else { 204 });
     let settings = outbox.settings.clone().with("sinks.out.http.timeout", "3s");
     let mut relay = Relay::streaming(&settings).await;
+
     outbox.insert_keys("report", 0..300, 0).await;
     relay
-        .wait_status("the breaker", |it| {
-            it["sinks"][0]["open_breakers"][0]["destination"] == "/report"
+        .wait_status("the breaker", |status| {
+            status["sinks"][0]["open_breakers"][0]["destination"] == "/report"
         })
         .await;
     outbox.database.insert("order", "a", 300).await;
     outbox.settle(0..300).await;
+    // The open breaker parks most of the 300 events without a request.
     assert!(server.requests() < 150, "{}", server.requests());
+
     assert_eq!(relay.metric("pgoutbox_sink_breaker_open", &[]).await, Some(1.0));
-    assert!(run(&settings, "status", &[]).1.contains("circuit breaker open"));
+    let (_, status_output) = run(&settings, "status", &[]);
+    assert!(status_output.contains("circuit breaker open"));
     let mut browser = Browser::start().await;
     browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
     browser.wait_for("#sinks", &["/report (circuit breaker open)"]).await;
+
     server.respond_with(|_| 204);
     outbox.settle([]).await;
     assert_eq!(server.read(0).len(), 301);
@@ -49,6 +58,7 @@ async fn a_rate_limit_is_shown_and_not_flooded() {
     outbox.insert_keys("order", 0..200, 0).await;
     relay.wait_status("the throttling", |it| it["sinks"][0]["throttled"].is_string()).await;
     outbox.settle([]).await;
+    // The relay needs fewer than two attempts per event on average.
     assert!(server.requests() < 400, "{}", server.requests());
 }
 
@@ -59,33 +69,40 @@ async fn a_rejection_counts_towards_the_attempt_limit() {
     let _relay = Relay::streaming(&outbox.settings.clone().with("parking.max_attempts", 1)).await;
     outbox.insert_many(0..21).await;
     outbox.settle([]).await;
-    assert_eq!((outbox.database.parked("dead").await, server.read(0).len()), (vec![0], 20));
+
+    // Event 0 becomes a dead letter after one attempt, so event 20 of the same key is delivered with the others.
+    assert_eq!(outbox.database.parked("dead").await, [0]);
+    assert_eq!(server.read(0).len(), 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     let (server, outbox) = webhook(json!({})).await;
     server.respond_with(|it| if number(&it.body) == 0 { 422 } else { 204 });
+    // With the default delays, the rejected event 0 stays held in memory until the stop parks it.
     let mut settings = outbox.settings.clone();
     settings.has_short_waits = false;
     let mut relay = Relay::streaming(&settings).await;
     outbox.insert_many(0..10).await;
     let end = outbox.database.wal_end().await;
     wait_until("the healthy events", async || (server.read(0).len() == 9).then_some(())).await;
-    // The lock makes a new event precede the stop's write in the WAL.
+
+    // Lock the table to block the write that parks event 0 during the stop. Event 11 is committed meanwhile, so it precedes
+    // that write in the WAL.
     let locker = outbox.database.connect().await;
     let sql = outbox.database.sql();
     outbox.insert_many(10..11).await;
     wait_until("the next event", async || (server.read(0).len() == 10).then_some(())).await;
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;
     relay.signal("TERM");
-    let waiter =
+    let blocked_write_query =
         "SELECT 1 FROM pg_locks WHERE relation = 'pgoutbox.parked'::regclass AND NOT granted";
-    wait_until("the write", async || sql.value(waiter).await).await;
+    wait_until("the write", async || sql.value(blocked_write_query).await).await;
     outbox.insert_many(11..12).await;
     locker.run("COMMIT").await;
     assert!(relay.wait_exit().await.success());
-    assert!(outbox.database.confirmed().await >= Some(end), "{}", relay.log());
+    let confirmed = outbox.database.confirmed().await;
+    assert!(confirmed.is_some_and(|lsn| lsn >= end), "{}", relay.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,9 +111,11 @@ async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..100).await;
     outbox.settle([]).await;
-    let mut once = Some(404);
-    server.respond_with(move |it| match number(&it.body) {
-        20 => once.take().unwrap_or(204),
+
+    // Event 20 of key 0 fails once. Event 21 of key 1 always fails, so it and that key's three later events are not resent.
+    let mut first_failure = Some(404);
+    server.respond_with(move |request| match number(&request.body) {
+        20 => first_failure.take().unwrap_or(204),
         21 => 404,
         _ => 204,
     });
@@ -107,8 +126,10 @@ async fn a_resend_keeps_order_through_a_failure_and_stops_only_a_dead_key() {
             && output.contains("96 of 100"),
         "{output}"
     );
-    let of_key = |key| Vec::from_iter(numbers(&server, 100).into_iter().filter(|n| n % 20 == key));
-    assert_eq!([of_key(0), of_key(1)], [vec![0, 20, 40, 60, 80], vec![1]]);
+    let resent_for_key =
+        |key| Vec::from_iter(numbers(&server, 100).into_iter().filter(|n| n % 20 == key));
+    assert_eq!([resent_for_key(0), resent_for_key(1)], [vec![0, 20, 40, 60, 80], vec![1]]);
+    // The requests are the original deliveries, the resent events, one failure of event 20 and four of event 21.
     assert_eq!(server.requests(), 100 + 96 + 1 + 4);
 }
 
@@ -131,6 +152,8 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     let topics = Topics::new(&kafka_brokers(), "quota");
     topics.create("order", 24, 1, &[]).await;
     let name = topics.name("order");
+
+    // Limit the relay to 30 kB/s. The topic's unique name is also its client ID, so that no other test is affected.
     let mut quota = Command::new("java");
     quota.args(["-XX:TieredStopAtLevel=1", "-cp"]).arg(kafka_libraries() + "/*");
     quota.args([
@@ -144,12 +167,15 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
+
     let sink = json!({"brokers": kafka_brokers(), "max_producers": 8, "properties": {"client.id": name, "compression.type": "none"}});
     let outbox = SinkOutbox::create(json!({"kafka": sink}), json!({"topic": name})).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
+    // These 1,200 events of about 1 kB each far exceed the quota.
     outbox.insert_keys("order", 0..1200, 1000).await;
     relay.wait_status("the quota", |it| it["problems"].to_string().contains("Kafka quota")).await;
     outbox.settle([]).await;
+    // The relay must not report the sink as blocked, replace a producer or resize the producer pool.
     assert!(
         !["blocked", "replacing", "resized"].iter().any(|it| relay.log().contains(it)),
         "{}",
@@ -158,6 +184,7 @@ async fn a_kafka_quota_is_named_and_causes_no_outage_or_duplicate() {
     assert_eq!(Reader::new(&topics).read_to_end().len(), 1200);
 }
 
+/// Kafka treats `.` and `_` in topic names as colliding, so it cannot create `a.b` while `a_b` exists.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_name_that_collides_is_explained() {
     let topics = Topics::new(&kafka_brokers(), "collision");
@@ -175,6 +202,7 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     let options = KafkaOptions { more_brokers: 1, properties, ..KafkaOptions::default() };
     let kafka = PrivateKafka::start(&options).await;
     let topics = Topics::new(&kafka.brokers(), "leader");
+    // The topic `order` has a partition on each broker, and `healthy` is only on the first, whose node ID is 1.
     topics.create_spread("order").await;
     topics.create_on("healthy", &[&[1]]).await;
     let route = json!({"topic": topics.name("${aggregate_type}")});
@@ -183,12 +211,15 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     let _relay = Relay::streaming(&settings).await;
     outbox.insert_many(0..100).await;
     outbox.settle([]).await;
+
+    // Freeze the second broker, whose index is 1. Its events must be parked, so that the healthy event 1000 gets through.
     kafka.signal(1, "STOP");
     outbox.insert_many(100..1000).await;
     outbox.database.insert("healthy", "a", 1000).await;
     outbox.database.wait_confirmed(outbox.database.wal_end().await).await;
     let parked = outbox.database.parked("parked").await;
     assert!(!parked.is_empty() && !parked.contains(&1000), "{parked:?}");
+
     kafka.signal(1, "CONT");
     outbox.settle([]).await;
     let mut reader = Reader::new(&topics);
@@ -203,6 +234,8 @@ async fn a_failing_event_does_not_stop_a_switch_to_polling() {
     let database = &outbox.database;
     let columns = "ALTER TABLE outbox ADD IF NOT EXISTS seq bigserial, ADD IF NOT EXISTS xid xid8 DEFAULT pg_current_xact_id()";
     database.sql().run(columns).await;
+
+    // The failing event 0 is still in the slot when the relay switches to polling.
     database.insert("order", "bad", 0).await;
     let settings = outbox.settings.clone().with("source.postgres.mode", "table");
     Relay::init(&settings, &database.admin_url());

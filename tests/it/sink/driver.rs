@@ -1,6 +1,9 @@
-//! Feeds one sink through the core's scheduler and records its reports, for tests of broker-specific behavior.
+//! Provides [`SinkDriver`], which runs one real sink without a database, for tests of broker-specific behavior. It feeds
+//! events through the core's lane scheduler, and records the sink's reports. [`super::conformance`] tests the guarantees
+//! with the whole relay.
 //!
-//! [`super::conformance`] tests the guarantees, with the whole relay.
+//! A sink reports an event as *acknowledged* if it was delivered, as *rejected* if it can never be delivered, and as
+//! *returned* if the attempt failed but a retry may succeed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,37 +28,47 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Policy {
     Drop,
-    /// It waits, with the later events of its key, until the test retries or settles it.
+    /// The event waits, with the later events of its key, until the test retries or skips it.
     Park,
 }
 
+/// One failed attempt after which the sink returned the event.
 #[derive(Clone, Debug)]
 pub(crate) struct Returned {
+    /// The event's number.
     pub(crate) id: u64,
+    /// The broker's error code, or `?` if the failure has none.
     pub(crate) code: String,
     pub(crate) failure: Failure,
 }
 
-/// Events are numbered from 0.
+/// Drives one sink. Events are identified by number, counting from 0 in the order in which they were pushed.
 pub(crate) struct SinkDriver {
     sink: Sink,
     mailbox: Mailbox,
+    /// The core's lane scheduler, which holds the numbers of the queued and in-flight events.
     order: Order<u64>,
+    /// Every pushed event, indexed by its number.
     events: Vec<RoutedEvent>,
     parked: BTreeSet<u64>,
+    /// Maps each blocked destination to the broker's error code. The key `None` stands for the whole sink.
     blocked: BTreeMap<Option<String>, String>,
     pub(crate) policy: Policy,
-    /// Whether returned events are retried.
+    /// Whether returned events are retried. If not, they are settled without a delivery.
     pub(crate) tries_again: bool,
     pub(crate) metrics: SinkMetrics,
     pub(crate) acked: BTreeSet<u64>,
+    /// The number of each rejected event, with the reason.
     pub(crate) poison: Vec<(u64, Failure)>,
     pub(crate) returned: Vec<Returned>,
+    /// The events that the sink has withdrawn before a reset, which means that the broker will never receive them.
     pub(crate) withdrawn: Vec<u64>,
+    /// How often the sink has discarded its in-flight events and asked for them to be enqueued again.
     pub(crate) resets: usize,
 }
 
 impl SinkDriver {
+    /// Starts a sink by calling `start` with the mailbox and the metrics that it must report to.
     pub(crate) async fn new<S: SinkClient + 'static, F: Future<Output = Result<S, Failure>>>(
         policy: Policy,
         start: impl FnOnce(Mailbox, SinkMetrics) -> F,
@@ -63,25 +76,25 @@ impl SinkDriver {
         let mailbox = Mailbox::default();
         let metrics = Metrics::new("test", ["sink"]).unwrap().sink("sink").unwrap().clone();
         let sink = Box::new(start(mailbox.clone(), metrics.clone()).await?);
-        let (events, parked, blocked, acked, poison, returned, withdrawn) = Default::default();
         Ok(Self {
             order: Order::new(sink.lanes()),
             sink,
             mailbox,
-            events,
-            parked,
-            blocked,
+            events: Vec::new(),
+            parked: BTreeSet::new(),
+            blocked: BTreeMap::new(),
             policy,
             tries_again: true,
             metrics,
-            acked,
-            poison,
-            returned,
-            withdrawn,
+            acked: BTreeSet::new(),
+            poison: Vec::new(),
+            returned: Vec::new(),
+            withdrawn: Vec::new(),
             resets: 0,
         })
     }
 
+    /// Numbers and queues `events`, and sends as many as the sink accepts.
     pub(crate) fn push(&mut self, events: impl IntoIterator<Item = RoutedEvent>) {
         let first = self.events.len() as u64;
         self.events.extend(events);
@@ -93,16 +106,18 @@ impl SinkDriver {
         self.schedule(parked);
     }
 
-    /// Skips a parked event.
+    /// Skips a parked event, and retries all others.
     pub(crate) fn settle(&mut self, number: u64) {
         self.parked.remove(&number);
         self.retry();
     }
 
+    /// Asks the sink to stop transmitting its in-flight events and hand them back, as the relay does during an outage.
     pub(crate) fn give_back(&mut self) {
         self.sink.give_back();
     }
 
+    /// Ends the sink's backoffs, as the relay does after an operator has fixed something.
     pub(crate) fn hurry(&mut self) {
         self.sink.hurry();
     }
@@ -119,10 +134,12 @@ impl SinkDriver {
         self.parked.len()
     }
 
+    /// Returns how many events are queued or in flight.
     pub(crate) fn unsettled(&self) -> usize {
         self.order.unsettled()
     }
 
+    /// Returns how many events were acknowledged, dropped or skipped. Unlike in the relay, parked events do not count.
     pub(crate) fn settled(&self) -> usize {
         self.events.len() - self.unsettled() - self.parked()
     }
@@ -131,11 +148,12 @@ impl SinkDriver {
         self.acked.contains(&number)
     }
 
+    /// Returns how many attempts the sink has returned with the broker's error `code`.
     pub(crate) fn returns(&self, code: &str) -> usize {
         self.returned.iter().filter(|it| it.code == code).count()
     }
 
-    /// The code with which a destination, or the whole sink, is blocked.
+    /// Returns the broker's error code if `destination` is blocked. Pass `None` to ask about the whole sink.
     pub(crate) fn blocked(&self, destination: Option<&str>) -> Option<&str> {
         self.blocked.get(&destination.map(str::to_owned)).map(String::as_str)
     }
@@ -144,6 +162,7 @@ impl SinkDriver {
         self.run_until("all are settled or parked", |it| it.unsettled() == 0).await;
     }
 
+    /// Handles reports until `done` returns true. If the sink stalls, this panics with `what`, the awaited condition.
     pub(crate) async fn run_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         while !done(self) {
             let what =
@@ -160,9 +179,12 @@ impl SinkDriver {
         self.sink.stop(Duration::from_secs(5)).await;
     }
 
+    /// Waits for a report or for the next retry to be due, handles all reports, and sends the events that are ready.
     async fn step(&mut self) {
+        // If no retry is pending, an hour stands for no deadline.
         let due = self.order.next_due().unwrap_or(Instant::now() + Duration::from_secs(3600));
         timeout_at(due, self.mailbox.arrived()).await.ok();
+
         let mut reports = Vec::new();
         let now = Instant::now();
         self.mailbox.take(&mut reports);
@@ -173,11 +195,16 @@ impl SinkDriver {
                     self.order.reset(pace, now);
                     self.resets += 1;
                 }
-                Report::Withdrawn(ids) => self
-                    .withdrawn
-                    .extend(ids.iter().filter_map(|id| Some(self.order.get(*id)?.event))),
+                Report::Withdrawn(ids) => {
+                    for id in ids {
+                        if let Some(delivery) = self.order.get(id) {
+                            self.withdrawn.push(delivery.event);
+                        }
+                    }
+                }
                 Report::Room | Report::Stalled { .. } => {}
                 Report::Relane(lane) => {
+                    // The events in this lane may now belong elsewhere, for example because a topic's partitions are known.
                     self.order.relane(lane, now, |n| self.sink.lane(&self.events[*n as usize]));
                 }
                 Report::Blocked { destination, failure } => {
@@ -188,6 +215,8 @@ impl SinkDriver {
                 }
             }
         }
+
+        // Resume the lanes whose retry delay has passed, and send without queuing any new event.
         self.order.wake(now);
         self.schedule([]);
     }
@@ -199,22 +228,24 @@ impl SinkDriver {
                 self.acked.insert(number);
             }
             Outcome::Rejected(failure) => {
-                self.parked.extend((self.policy == Policy::Park).then_some(number));
+                if self.policy == Policy::Park {
+                    self.parked.insert(number);
+                }
                 self.poison.push((number, failure));
             }
             Outcome::Returned(failure) => {
                 self.returned.push(Returned { id: number, code: code(&failure), failure });
                 if self.tries_again {
-                    return assert!(
-                        self.order.give_back(id, now + RETRY_PAUSE),
-                        "{number} was not in flight"
-                    );
+                    let was_in_flight = self.order.give_back(id, now + RETRY_PAUSE);
+                    assert!(was_in_flight, "{number} was not in flight");
+                    return;
                 }
             }
         }
         self.order.settle(id, self.is_acked(number), now);
     }
 
+    /// Queues the events `numbers` in their lanes, and then passes ready events to the sink until it declines one.
     fn schedule(&mut self, numbers: impl IntoIterator<Item = u64>) {
         let event = |n: u64| &self.events[n as usize];
         let now = Instant::now();
@@ -222,18 +253,23 @@ impl SinkDriver {
             let (lane, is_open) = self.sink.lane(event(number));
             self.order.push(number, lane, is_open, now);
         }
+
+        // Park every queued event that has an earlier parked event with the same destination and key.
         if !self.parked.is_empty() {
             let key = |n| (&event(n).destination, &event(n).key);
-            let behind = self
-                .order
-                .take_if(now, |n, _| self.parked.range(..n).any(|it| key(*it) == key(*n)));
-            self.parked.extend(behind);
+            let behind_parked = self.order.take_if(now, |queued, _| {
+                let mut earlier_parked = self.parked.range(..queued);
+                earlier_parked.any(|earlier| key(*earlier) == key(*queued))
+            });
+            self.parked.extend(behind_parked);
         }
+
         while let Some((id, lane, number)) = self.order.next()
             && self.sink.enqueue(id, lane, event(*number))
         {
             self.order.sent();
         }
+        // No more events follow for now, so the sink can send those that it has buffered.
         self.sink.seal();
     }
 }
@@ -242,7 +278,7 @@ fn code(failure: &Failure) -> String {
     failure.peer_code().unwrap_or("?").to_owned()
 }
 
-/// An event without keys, and with its ID in a header.
+/// Builds an event with the header `id` and an arbitrary fixed time. It has neither a message key nor an ordering key.
 pub(crate) fn routed(destination: Destination, id: &str, body: impl Into<Bytes>) -> RoutedEvent {
     let missing = || RoleSource::Missing;
     RoutedEvent {
@@ -257,6 +293,7 @@ pub(crate) fn routed(destination: Destination, id: &str, body: impl Into<Bytes>)
         partition: None,
         headers: Headers {
             names: Arc::new([Box::from("id")]),
+            // Each value is paired with the index of its name.
             values: [(0, Some(Bytes::copy_from_slice(id.as_bytes())))].into_iter().collect(),
         },
         event: OutboxEvent {

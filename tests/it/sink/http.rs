@@ -1,4 +1,7 @@
-//! The HTTP sink, through nginx.
+//! Tests the HTTP sink, mostly against a webhook receiver behind nginx.
+//!
+//! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of the events that must
+//! then be parked, so `[]` means that none is.
 
 use std::time::Duration;
 
@@ -11,12 +14,14 @@ use crate::common::nginx::Nginx;
 use crate::common::webhook_server::{HANG, SIGNING_SECRET, WebhookServer};
 use crate::support::{Certificates, Relay, next_move, parked, wait_until};
 
+/// Starts a webhook receiver, and creates an outbox that delivers to it with the single `route`.
 pub(super) async fn webhook(route: Value) -> (WebhookServer, SinkOutbox) {
     let server = WebhookServer::start("").await;
     let outbox = SinkOutbox::create(webhook_sink(&server), route).await;
     (server, outbox)
 }
 
+/// Returns the sink configuration for `server`. It has `hunter2` wherever a secret can be, so that tests can detect leaks.
 pub(super) fn webhook_sink(server: &WebhookServer) -> Value {
     json!({"http": {
         "url": format!("http://127.0.0.1:{}/hunter2?key=hunter2", server.nginx.port),
@@ -35,6 +40,8 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     }))
     .await;
     let _relay = Relay::streaming(&outbox.settings).await;
+
+    // Events 0 to 4 have unsafe path segments, and events 5 to 8 have reserved or malformed headers. All are parked.
     for (n, segment) in (0..).zip(["..", ".", "", "../admin", "a\\b"]) {
         outbox.database.insert(segment, &n.to_string(), n).await;
     }
@@ -43,10 +50,14 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     {
         outbox.insert_with(&n.to_string(), n, 0, json!({name: value})).await;
     }
+
+    // Event 9 is delivered with its special characters percent-encoded.
     outbox.database.insert("%2e?#@", "é &/", 9).await;
     outbox.settle(0..9).await;
+    // Event 10 is delivered, but its headers cannot override those of the sink and the relay.
     outbox.insert_with("z", 10, 0, json!({"x-key": "other", "ID": "other"})).await;
     outbox.settle(0..9).await;
+
     let [encoded, overriding] = &*server.read(0) else { panic!("{:?}", server.read(0)) };
     assert_eq!(encoded.destination, "/hunter2/%252e%3F%23%40?key=hunter2&k=%C3%A9%20%26%2F");
     assert_eq!(
@@ -63,34 +74,40 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
 async fn only_2xx_is_delivery_and_no_secret_is_shown() {
     let (server, outbox) =
         webhook(json!({"path": "/${aggregate_id}", "dead_letter": {"path": "/dead"}})).await;
-    server.respond_with(|it| it.destination[9..12].parse().unwrap_or(204));
+    // The path is `/hunter2/KEY`, and each event's key is the status to respond with. The dead letter path gets 204.
+    server.respond_with(|request| request.destination[9..12].parse().unwrap_or(204));
     let mut relay = Relay::streaming(&outbox.settings).await;
     for status in [307, 401, 404, 422, 503] {
         outbox.database.insert("order", &status.to_string(), status).await;
     }
+    // Only 422 makes an event a dead letter. The event that gets 503 is retried without being parked yet.
     outbox.database.wait_parked([307, 401, 404]).await;
     let dead = wait_until("the dead letter", async || server.read(0).pop()).await;
     assert_eq!(
         (server.read(0).len(), number(&dead.body), &*dead.headers["pgoutbox-code"]),
         (1, 422, "HTTP_422")
     );
-    let shown = [
+
+    let outputs = [
         relay.log(),
         relay.status().await.unwrap().to_string(),
         parked(&outbox.settings, &["list"]),
         run(&outbox.settings, "check", &[]).1,
         String::from_utf8(Relay::subcommand(&outbox.settings, "config", &["show"]).stdout).unwrap(),
     ];
-    for text in shown {
+    // `whsec` is the prefix of the signing secret.
+    for text in outputs {
         assert!(
             text.contains("127.0.0.1") && !text.contains("hunter2") && !text.contains("whsec"),
             "{text}"
         );
     }
+
     server.respond_with(|_| 204);
     outbox.settle([]).await;
     assert_eq!(server.read(0).len(), 5);
 
+    // The receiver sends 429 with a `Retry-After` of one minute.
     server.respond_with(|_| 429);
     outbox.database.insert("order", "last", 0).await;
     relay.wait_for_log(&["blocked", "429 Too Many"]).await;
@@ -118,6 +135,7 @@ async fn mutual_tls_basic_login_and_structured_cloudevents() {
     let outbox =
         SinkOutbox::create(sink, json!({"cloudevents": {"source": "/", "mode": "structured"}}))
             .await;
+
     let (passed, output) = run(&outbox.settings, "check", &[]);
     assert!(!passed && output.contains("ca_file"), "{output}");
     let tls = json!({"ca_file": ca, "cert_file": certificate, "key_file": key});
@@ -125,6 +143,7 @@ async fn mutual_tls_basic_login_and_structured_cloudevents() {
     outbox.insert_many(7..8).await;
     outbox.settle([]).await;
     let request = server.read(0).remove(0);
+    // `dTpw` is the URL's login `u:p` in Base64.
     assert_eq!(request.headers["authorization"], "Basic dTpw");
     assert!(request.headers["content-type"].starts_with("application/cloudevents+json"));
     assert_eq!(serde_json::from_slice::<Value>(&request.body).unwrap()["data"], json!({"n": 7}));
@@ -139,10 +158,13 @@ async fn silent_slow_and_endless_responses_are_cut_off() {
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.database.insert("order", "a", 0).await;
     outbox.database.insert("order", "a", 1).await;
+
+    // The server first sends nothing, then a head whose body never comes, and then a head with an endless body.
     let head = b"HTTP/1.1 200 OK\r\n\r\n";
     for (head, is_endless) in [(&[][..], false), (head, false), (head, true)] {
         let serve = async {
             let mut socket = listener.accept().await.unwrap().0;
+            // Skip the connections that the sink closes without sending a request.
             while socket.read_u8().await.is_err() {
                 socket = listener.accept().await.unwrap().0;
             }
@@ -176,12 +198,13 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
     let (server, outbox) = webhook(json!({})).await;
     server.respond_with(|it| if number(&it.body) < 20 { 404 } else { 204 });
     let mut relay = Relay::streaming(&outbox.settings).await;
-    // One at a time, because the core counts a failure only while no other event is in flight.
+    // The events 0 to 19 have different keys. Insert the first five one at a time, because the core counts a failure only
+    // while no other event is in flight.
     for n in 0..5 {
         outbox.insert_many(n..n + 1).await;
         relay
-            .wait_status("the event to be read", |it| {
-                it["events_received"].as_u64() > Some(n.into())
+            .wait_status("the event to be read", |status| {
+                status["events_received"].as_u64().is_some_and(|received| received > u64::from(n))
             })
             .await;
     }
@@ -197,6 +220,8 @@ async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
     let (server, outbox) = webhook(json!({"path": "/${aggregate_id}"})).await;
     server.respond_with(|it| if it.destination.contains("failing") { 503 } else { 204 });
     outbox.database.insert("order", "failing", 0).await;
+
+    // Drop and recover the slot, so that a backfill reads the failing event.
     let drop_slot = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
                      WHERE database = current_database()";
     outbox.database.sql().run(drop_slot).await;
@@ -214,7 +239,8 @@ async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
     assert_eq!(Vec::from_iter(server.read(0).iter().map(|it| number(&it.body))), [1, 0]);
 }
 
-/// Expects one delivered event of the key `healthy`, and one event of the key `failing` that a 503 has parked.
+/// Asserts that `resend --dry-run` warns that it may omit a key with parked events. The outbox must have one delivered
+/// event of the key `healthy`, and one event of the key `failing` that a 503 has parked.
 fn assert_dry_run_does_not_promise_the_failing_key(outbox: &SinkOutbox) {
     let dry_run =
         |arguments: &[&str]| run(&outbox.settings, "resend", &[arguments, &["--dry-run"]].concat());
@@ -232,6 +258,7 @@ fn assert_dry_run_does_not_promise_the_failing_key(outbox: &SinkOutbox) {
     assert!(passed, "{output}");
 }
 
+/// A polled row without a creation time has no stable timestamp, but its `webhook-id` must be the same after a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     let (server, outbox) = webhook(json!({})).await;
@@ -241,36 +268,52 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     ]);
     let settings =
         outbox.settings.clone().with("source.postgres.mode", "table").with("routes", routes);
+
+    // Set the outbox up again for polling, with a text payload and no creation time.
     Relay::follow(
         &outbox.settings,
         &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
     );
     outbox.database.sql().run("ALTER TABLE outbox DROP created_at, ALTER payload TYPE text, ADD xid xid8 DEFAULT pg_current_xact_id()").await;
     Relay::init(&settings, &outbox.database.admin_url());
+
+    // Record each request's `webhook-id`, and leave it unanswered, so that the next relay sends the event again.
     let (sender, mut ids) = tokio::sync::mpsc::channel(8);
-    server.respond_with(move |it| {
-        sender.try_send(it.headers["webhook-id"].clone()).map_or(500, |()| HANG)
+    server.respond_with(move |request| {
+        let webhook_id = request.headers["webhook-id"].clone();
+        if sender.try_send(webhook_id).is_ok() { HANG } else { 500 }
     });
     let mut relay = Relay::streaming(&settings).await;
     outbox.database.insert("binary", "a", 0).await;
     outbox.database.insert("structured", "b", 1).await;
-    let before = next_move("both requests", async { [ids.recv().await, ids.recv().await] }).await;
+    let original_ids =
+        next_move("both requests", async { [ids.recv().await, ids.recv().await] }).await;
+
     relay.kill();
     server.respond_with(|_| 204);
     let _relay = Relay::streaming(&settings).await;
-    let after =
+    let redelivered =
         wait_until("both events", async || Some(server.read(0)).filter(|it| it.len() == 2)).await;
-    assert!(after.iter().all(|it| before.contains(&it.headers.get("webhook-id").cloned())));
-    assert!(after.iter().any(|it| it.headers["content-type"] == "text/plain; charset=utf-8"));
+    assert!(
+        redelivered
+            .iter()
+            .all(|request| original_ids.contains(&request.headers.get("webhook-id").cloned()))
+    );
+    assert!(
+        redelivered
+            .iter()
+            .any(|request| request.headers["content-type"] == "text/plain; charset=utf-8")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
-    let own = Certificates::new("own", "127.0.0.1");
+    // The certificate of the relay's own HTTP endpoint has expired, and the receiver presents a CA certificate as its own.
+    let endpoint = Certificates::new("own", "127.0.0.1");
     let receiver = Certificates::new("hook", "127.0.0.1");
-    own.spoil("127.0.0.1", |it| it.not_after = rcgen::date_time_ymd(2020, 1, 1));
-    receiver.spoil("127.0.0.1", |it| {
-        it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    endpoint.spoil("127.0.0.1", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    receiver.spoil("127.0.0.1", |params| {
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     });
     let server = Nginx::start(&format!(
         "ssl_certificate {:?}; ssl_certificate_key {:?};",
@@ -288,10 +331,14 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
         .settings
         .clone()
         .with("sinks.out.http", direct)
-        .with("http.tls", json!({"cert_file": own.certificate(), "key_file": own.key()}));
+        .with("http.tls", json!({"cert_file": endpoint.certificate(), "key_file": endpoint.key()}));
+
+    // With the original settings, the relay asks the proxy for a tunnel, and is refused.
     let proxy_url = format!("http://127.0.0.1:{}", proxy.port);
     let mut relay = Relay::start_with(&outbox.settings, &[], &[("HTTPS_PROXY", &proxy_url)]);
     relay.wait_for_log(&["refused a tunnel to `hooks.invalid:443`"]).await;
+
+    // With the direct connection, `check` explains both certificate problems.
     let (_, output) = run(&settings, "check", &[]);
     for text in ["CA:FALSE", "expired on Jan"] {
         assert!(output.contains(text), "{text}: {output}");

@@ -1,4 +1,8 @@
-//! The pool of Kafka producers. `relay::checked` also resizes it through leader changes and added partitions.
+//! Tests that resizing the pool of Kafka producers neither loses nor reorders events. The tests in `relay::checked` also
+//! resize it during leader changes and while partitions are added.
+//!
+//! With *forced resizes*, the pool changes its size every second, to 2, 4, 8 and 1 producers in turn. Each event has a
+//! number, and waiting for the outbox to settle takes the numbers of the events that must then be parked.
 
 use std::time::Duration;
 
@@ -11,9 +15,10 @@ use crate::support::{
     kafka_brokers, wait_until,
 };
 
+/// Starts a proxy that adds latency to the shared broker. Returns it with the bootstrap address to use.
 async fn distant_broker() -> (Proxy, String) {
-    let proxy =
-        Proxy::start_for_broker(kafka_brokers().rsplit(':').next().unwrap().parse().unwrap()).await;
+    let broker_port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();
+    let proxy = Proxy::start_for_broker(broker_port).await;
     proxy.slow_down(Duration::from_millis(30));
     let address = format!("127.0.0.1:{}", proxy.port());
     (proxy, address)
@@ -27,6 +32,8 @@ fn delivered(topics: &Topics) -> Vec<u32> {
     Reader::new(topics).read_to_end().iter().map(|it| number(it.text().as_bytes())).collect()
 }
 
+/// Inserts batches of events until `is_done` returns true. `written` counts the events, and so is the next event's number.
+/// `what` describes the condition for the timeout message.
 async fn write_until(
     outbox: &SinkOutbox,
     written: &mut u32,
@@ -49,6 +56,7 @@ async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates(
     let sink = json!({"kafka": {"brokers": brokers, "max_producers": 3}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
     let relay = Relay::streaming(&outbox.settings).await;
+
     let mut written = 0;
     let has_size = async |size| {
         (relay.metric("pgoutbox_kafka_producers", &[]).await == Some(size)).then_some(())
@@ -59,6 +67,7 @@ async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates(
         has_size(3.0).await
     })
     .await;
+
     outbox.settle([]).await;
     wait_until("one producer", async || has_size(1.0).await).await;
     let mut numbers = delivered(&topics);
@@ -70,7 +79,7 @@ async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates(
 async fn nothing_passes_the_rejected_first_batch_of_a_new_producer() {
     let topics = Topics::new(&kafka_brokers(), "first");
     let (_proxy, brokers) = distant_broker().await;
-    // Only the broker knows that it rejects a null key.
+    // A compacted topic rejects a record with a null key, which the relay cannot know before it sends one.
     topics.create("order", 1, 1, &[("cleanup.policy", "compact")]).await;
     let sink = json!({"kafka": {"brokers": brokers, "properties": {"batch.num.messages": 1}}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
@@ -79,11 +88,14 @@ async fn nothing_passes_the_rejected_first_batch_of_a_new_producer() {
     let relay =
         Relay::streaming(&outbox.settings.clone().with("routes", route).with_forced_resizes())
             .await;
-    // This ends the partition's slow start.
+
+    // The first acknowledgement ends the partition's slow start, after which several events may be in flight.
     outbox.insert_many(0..1).await;
     outbox.settle([]).await;
     let before = resizes(&relay);
     wait_until("a resize", async || (resizes(&relay) > before).then_some(())).await;
+
+    // The four events share an ordering key. Event 1 has a null record key, so all four must be parked.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, record_key)
                   SELECT 'order', 0, 'happened', jsonb_build_object('n', n), nullif(n, 1) FROM generate_series(1, 4) n";
     outbox.database.sql().run(insert).await;
@@ -112,13 +124,18 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
     let settings = outbox.settings.clone().with_forced_resizes();
     let mut relay = Relay::streaming(&settings).await;
+
+    // Write through two token refreshes, and then until the pool has resized again and has had all four sizes.
     let mut written = 0;
-    let first = server.given();
-    write_until(&outbox, &mut written, "an expired token", || server.given() >= first + 2).await;
+    let initial_tokens = server.given();
+    write_until(&outbox, &mut written, "an expired token", || server.given() >= initial_tokens + 2)
+        .await;
     let before = resizes(&relay);
     write_until(&outbox, &mut written, "each size", || resizes(&relay) > before.max(3)).await;
     outbox.settle([]).await;
     assert_eq!(delivered(&topics).len(), written as usize, "a resize repeats nothing");
+
+    // Kill the relay twice, each time just after a resize.
     for _ in 0..2 {
         let before = resizes(&relay);
         write_until(&outbox, &mut written, "a resize", || resizes(&relay) > before).await;
@@ -140,11 +157,13 @@ async fn it_falls_back_to_one_producer_at_a_connection_limit() {
     )
     .await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_forced_resizes()).await;
+
+    // Once there are four producers, let only three connections be reopened.
     relay.wait_for_log(&["resized the producer pool", "\"to\":4"]).await;
     proxy.limit_connections(3);
     proxy.reset();
     let mut written = 0;
-    // The other producers keep the leader active.
+    // The relay must notice the producer that cannot connect, although the others still get responses from the leader.
     write_until(&outbox, &mut written, "one producer", || {
         ["replacing", "\"to\":1"].iter().any(|it| relay.log().contains(it))
     })
