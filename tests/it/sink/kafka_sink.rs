@@ -1,5 +1,9 @@
-//! The Kafka sink's face against a real broker (`KAFKA_BROKERS`), with a relay of a few lines
-//! behind it that sends in order, as far as lanes allow, and sends again after a reset.
+//! Tests the Kafka sink against real brokers. This file covers oversized events and topic creation, and has the
+//! helpers that the submodules share.
+//!
+//! A `SinkDriver` takes the relay's place. It numbers events from 0, sends them in lane order, and sends them again
+//! after a reset, with which the sink returns all events in flight. By default it parks a rejected event, and the later
+//! events of its key, until the test retries or skips it.
 
 mod away;
 mod broker;
@@ -21,9 +25,10 @@ use crate::sink::driver::Policy;
 use broker::{Broker, Topic};
 use setup::event;
 
+/// A value of this size exceeds the limit of a [`size_limited_topic`].
 const TOO_LARGE: usize = 3_000;
 
-/// A topic whose limit a 3 kB event exceeds.
+/// Creates a topic that accepts batches of at most 2,000 bytes.
 async fn small_topic(broker: &Broker, partitions: i32) -> Topic {
     broker.create(partitions, &[("max.message.bytes", "2000")]).await
 }
@@ -32,52 +37,54 @@ async fn small_topic(broker: &Broker, partitions: i32) -> Topic {
 async fn a10_a_too_large_event_holds_back_what_follows_it() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
-    let mut relay = setup::start(&broker, &[]).await;
-    relay.push([
+    let mut driver = setup::start(&broker, &[]).await;
+
+    driver.push([
         event(&topic, "k", b"1".to_vec()),
         event(&topic, "k", vec![b'2'; TOO_LARGE]),
         event(&topic, "k", b"3".to_vec()),
     ]);
-    relay.run_until("the sink's report", |relay| !relay.poison.is_empty()).await;
+    driver.run_until("the sink's report", |driver| !driver.poison.is_empty()).await;
     assert_eq!(broker.read(&topic), [(0, b"1".to_vec())], "before the second is settled");
-    let (id, failure) = relay.poison.pop().expect("poison");
+    let (id, failure) = driver.poison.pop().expect("poison");
     assert_eq!((id, failure.class()), (1, Class::Poison));
     assert!(failure.to_string().contains("2000"), "{failure}");
-    relay.settle(id);
-    relay.run_to_end().await;
+
+    driver.settle(id);
+    driver.run_to_end().await;
     assert_eq!(broker.read(&topic), [(0, b"1".to_vec()), (0, b"3".to_vec())]);
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a10_a_too_large_event_is_named_as_a_producers_very_first() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
-    let mut relay = setup::start(&broker, &[&topic]).await;
-    relay.push([event(&topic, "k", vec![b'1'; TOO_LARGE]), event(&topic, "k", b"2".to_vec())]);
-    relay.run_until("the sink's report", |relay| !relay.poison.is_empty()).await;
+    let mut driver = setup::start(&broker, &[&topic]).await;
+    driver.push([event(&topic, "k", vec![b'1'; TOO_LARGE]), event(&topic, "k", b"2".to_vec())]);
+    driver.run_until("the sink's report", |driver| !driver.poison.is_empty()).await;
     assert!(broker.read(&topic).is_empty(), "before the first is settled");
-    relay.settle(0);
-    relay.run_to_end().await;
+    driver.settle(0);
+    driver.run_to_end().await;
     assert_eq!(broker.read(&topic), [(0, b"2".to_vec())]);
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_is_created_while_its_first_events_are_sent() {
     let broker = Broker::shared();
     let topic = broker.name();
-    let mut relay = setup::start(&broker, &[]).await;
-    relay.push((0..50).map(|number| event(&topic, "k", number.to_string().into_bytes())));
-    relay.run_for(Duration::from_millis(300)).await;
-    // The shared broker creates topics by itself, unless this is faster: either way is good.
+    let mut driver = setup::start(&broker, &[]).await;
+    driver.push((0..50).map(|number| event(&topic, "k", number.to_string().into_bytes())));
+    driver.run_for(Duration::from_millis(300)).await;
+    // The shared broker creates topics automatically. It does not matter whether the broker or this call is first.
     broker.create_named(&topic, 3, &[]).await;
-    relay.push((50..100).map(|number| event(&topic, "k", number.to_string().into_bytes())));
-    relay.run_to_end().await;
+    driver.push((50..100).map(|number| event(&topic, "k", number.to_string().into_bytes())));
+    driver.run_to_end().await;
     let values: Vec<Vec<u8>> = broker.read(&topic).into_iter().map(|(_, value)| value).collect();
     let expected: Vec<Vec<u8>> = (0..100).map(|number| number.to_string().into_bytes()).collect();
     assert_eq!(values, expected);
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
@@ -88,13 +95,15 @@ async fn random_refusals_lose_and_reorder_nothing() {
     }
 }
 
-/// Every other sink compresses, so that the broker does the refusing.
+/// Sends 200 events of nine keys, of which about one in 40 is oversized. With an odd seed the sink compresses, so it
+/// cannot predict the final size, and the broker rejects those events instead of the sink.
 async fn random_refusals(seed: u64) {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 3).await;
     let config = if seed.is_multiple_of(2) { broker.config() } else { compressing(&broker) };
-    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
-    relay.policy = Policy::Park;
+    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    driver.policy = Policy::Park;
+
     let mut random = generator(seed);
     let mut expected: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for number in 0..200 {
@@ -103,22 +112,26 @@ async fn random_refusals(seed: u64) {
         let size = if is_large { TOO_LARGE } else { 20 + (random() % 200) as usize };
         let value = [format!("{number}|").as_bytes(), &noise(size)].concat();
         expected.entry(key.clone()).or_default().push(number);
-        relay.push([event(&topic, &key, value)]);
+        driver.push([event(&topic, &key, value)]);
     }
-    relay.run_to_end().await;
+    driver.run_to_end().await;
+
+    // Each key has arrived in order, up to its first oversized event.
     let mut found = first_occurrences(broker.read_keyed(&topic));
     for (key, numbers) in &expected {
         let found = found.remove(key).unwrap_or_default();
         assert!(numbers.starts_with(&found), "seed {seed}, {key}: {found:?} of {numbers:?}");
     }
+
+    // With a higher limit, the parked events follow.
     broker.configure(&topic, &[("max.message.bytes", "5000")]).await;
-    while relay.parked() > 0 {
-        relay.hurry();
-        relay.retry();
-        relay.run_to_end().await;
+    while driver.parked() > 0 {
+        driver.hurry();
+        driver.retry();
+        driver.run_to_end().await;
     }
     assert_eq!(first_occurrences(broker.read_keyed(&topic)), expected, "seed {seed}");
-    relay.stop().await;
+    driver.stop().await;
 }
 
 fn compressing(broker: &Broker) -> KafkaConfig {
@@ -126,14 +139,14 @@ fn compressing(broker: &Broker) -> KafkaConfig {
     KafkaConfig { properties, ..broker.config() }
 }
 
-/// Text that `lz4` does not make smaller.
+/// Returns random text that `lz4` cannot compress.
 fn noise(length: usize) -> Vec<u8> {
     let mut random = generator(length as u64);
     (0..length).map(|_| b'0' + random().to_le_bytes()[0] % 64).collect()
 }
 
-/// The numbers that values begin with, by key: a copy of an event that was written already is
-/// allowed, order is that of the first ones.
+/// Takes (key, value) records whose values begin with `<number>|`, and returns each key's numbers in the order of their
+/// first occurrence. Duplicates are ignored, because delivery is at least once.
 fn first_occurrences(records: Vec<(String, Vec<u8>)>) -> BTreeMap<String, Vec<u64>> {
     let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for (key, value) in records {
@@ -157,74 +170,87 @@ async fn a_topic_that_is_missing_at_a_trial_or_deleted_under_way_is_told() {
     assert_eq!(failure.peer_code(), Some("UNKNOWN_TOPIC_OR_PART"));
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("kafka-topics.sh")));
 
-    let creating = KafkaConfig { create_topics: Some(CreateTopics::default()), ..broker.config() };
-    tokio::join!(deleted_under_way(&broker, broker.config()), deleted_under_way(&broker, creating));
+    let config_with_creation =
+        KafkaConfig { create_topics: Some(CreateTopics::default()), ..broker.config() };
+    tokio::join!(
+        deleted_under_way(&broker, broker.config()),
+        deleted_under_way(&broker, config_with_creation)
+    );
 }
 
-/// It is told even where the sink creates the topic again: what goes there then must come from a fresh producer.
+/// Deletes a topic that is in use, and checks that the sink reports it as blocked and later resumes. The sink must do
+/// so even if it recreates the topic itself, because the new topic needs a fresh producer.
 async fn deleted_under_way(broker: &Broker, config: KafkaConfig) {
     let topic = broker.create(1, &[]).await;
-    let mut relay = setup::with(&config, &[&topic]).await.expect("the sink starts");
-    relay.push([event(&topic, "k", vec![0])]);
-    relay.run_to_end().await;
+    let mut driver = setup::with(&config, &[&topic]).await.expect("the sink starts");
+    driver.push([event(&topic, "k", vec![0])]);
+    driver.run_to_end().await;
+
     broker.delete(&topic).await;
-    relay.push((1..20u8).map(|number| event(&topic, "k", vec![number])));
-    relay.run_until("the sink's report", |relay| relay.blocked(Some(&topic)).is_some()).await;
+    driver.push((1..20u8).map(|number| event(&topic, "k", vec![number])));
+    driver.run_until("the sink's report", |driver| driver.blocked(Some(&topic)).is_some()).await;
+
     if config.create_topics.is_none() {
         broker.create_named(&topic, 1, &[]).await;
     }
-    relay.run_to_end().await;
+    driver.run_to_end().await;
     assert_eq!(first_bytes(broker, &topic), Vec::from_iter(1..20));
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_is_created_once_and_what_keeps_it_from_that_is_told() {
     let broker = Broker::private().await;
-    let creating = |create| KafkaConfig { create_topics: Some(create), ..broker.config() };
+    let config_with_creation =
+        |create| KafkaConfig { create_topics: Some(create), ..broker.config() };
+    // The second setting is deliberately misspelled.
     let settings = [("retention.ms", "1000"), ("retention.mss", "5")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let topic = broker.name();
-    let usual = CreateTopics::default();
+    let defaults = CreateTopics::default();
+
     for (create, code, fix) in [
         (
-            CreateTopics { replication_factor: Some(3), ..usual.clone() },
+            CreateTopics { replication_factor: Some(3), ..defaults.clone() },
             "INVALID_REPLICATION_FACTOR",
             "`replication_factor: 1`",
         ),
         (
-            CreateTopics { config: settings, ..usual.clone() },
+            CreateTopics { config: settings, ..defaults.clone() },
             "INVALID_CONFIG",
             "create_topics.config",
         ),
     ] {
-        let failure = setup::trial(&creating(create), &[&topic]).await.err().expect("must fail");
+        let failure =
+            setup::trial(&config_with_creation(create), &[&topic]).await.err().expect("must fail");
         assert_eq!((failure.class(), failure.peer_code()), (Class::Fixable, Some(code)));
         assert!(failure.known_fix().is_some_and(|it| it.contains(fix)), "{failure:?}");
-        let names_it = failure.to_string().contains("`retention.mss: 5`");
-        assert_eq!(names_it, code == "INVALID_CONFIG", "{failure}");
+        let names_invalid_setting = failure.to_string().contains("`retention.mss: 5`");
+        assert_eq!(names_invalid_setting, code == "INVALID_CONFIG", "{failure}");
     }
 
-    let config = creating(usual);
+    // Two sinks create the same topic at the same time.
+    let config = config_with_creation(defaults);
     let topics = [&topic];
     let (one, two) = tokio::join!(setup::with(&config, &topics), setup::with(&config, &topics));
-    for mut relay in [one.expect("the first"), two.expect("the second")] {
-        relay.push([event(&topic, "k", vec![1])]);
-        relay.run_to_end().await;
-        relay.stop().await;
+    for mut driver in [one.expect("the first"), two.expect("the second")] {
+        driver.push([event(&topic, "k", vec![1])]);
+        driver.run_to_end().await;
+        driver.stop().await;
     }
     assert_eq!(broker.read(&topic).len(), 2);
 }
 
-/// The first byte of every value, in order of first occurrences.
+/// Returns the first byte of each value in the topic, in order and without duplicates.
 fn first_bytes(broker: &Broker, topic: &Topic) -> Vec<u8> {
     let mut seen = HashSet::new();
     let bytes = broker.read(topic).into_iter().map(|(_, value)| value[0]);
     bytes.filter(|byte| seen.insert(*byte)).collect()
 }
 
-/// A small generator whose runs can be repeated.
+/// Returns a xorshift64 generator, whose sequence depends only on `seed`.
 fn generator(seed: u64) -> impl FnMut() -> u64 {
+    // The multiplication spreads small seeds over all bits. The state must not be zero.
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     move || {
         state ^= state << 13;

@@ -1,4 +1,6 @@
-//! Where the sink sends to: the shared broker, or a private one.
+//! Provides the Kafka cluster for a sink test: the shared development broker, or a private one that the test may disturb.
+//!
+//! [`Topics`] addresses a topic by a prefix and a suffix. Here the prefix is the whole name, so the suffix is always `""`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,30 +16,33 @@ use crate::support::{
 pub(crate) type Topic = Arc<str>;
 
 pub(crate) struct Broker {
+    /// The bootstrap servers, separated by commas.
     address: String,
+    /// The cluster, if it was started for this test with custom options.
     with_tls: Option<PrivateKafka>,
+    /// The cluster, if it is borrowed from the pool of private clusters that tests reuse.
     lent: Option<Lent<PrivateKafka>>,
 }
 
 impl Broker {
-    /// The development broker, which creates topics at their first use.
+    /// Uses the development broker, which creates topics at their first use.
     pub(crate) fn shared() -> Self {
         Self { address: kafka_brokers(), with_tls: None, lent: None }
     }
 
-    /// A broker where topics are created by hand.
+    /// Borrows a private broker that does not create topics automatically.
     pub(crate) async fn private() -> Self {
         let kafka = PrivateKafka::lent().await;
         Self { address: kafka.brokers(), with_tls: None, lent: Some(kafka) }
     }
 
-    /// Two brokers where topics are created by hand.
+    /// Borrows a private cluster of two brokers that does not create topics automatically.
     pub(crate) async fn pair() -> Self {
         let kafka = PrivateKafka::lent_pair().await;
         Self { address: kafka.brokers(), with_tls: None, lent: Some(kafka) }
     }
 
-    /// Kills the second of two brokers.
+    /// Kills the second of two brokers, and waits until the cluster is ready with the remaining one.
     pub(crate) async fn kill_second(&mut self) {
         let kafka = self.lent.as_mut().expect("a pair");
         kafka.kill(1);
@@ -48,14 +53,14 @@ impl Broker {
         self.lent.as_mut().expect("a pair").start_again(1).await;
     }
 
-    /// A topic with a partition on each of two brokers.
+    /// Creates an unreplicated topic with one partition on each of two brokers.
     pub(crate) async fn create_spread(&self) -> Topic {
         let name = self.name();
         Topics::named(&self.address, &name).create_spread("").await;
         name
     }
 
-    /// A topic that both brokers have.
+    /// Creates a topic with one partition and two replicas.
     pub(crate) async fn create_copied(&self, config: &[(&str, &str)]) -> Topic {
         let name = self.name();
         Topics::named(&self.address, &name).create("", 1, 2, config).await;
@@ -66,12 +71,12 @@ impl Broker {
         Topics::named(&self.address, topic).configure("", config).await;
     }
 
-    /// Sends a signal to a private broker: `STOP` makes one that hangs.
+    /// Sends a signal to the first broker of a borrowed cluster. `STOP` makes it hang.
     pub(crate) fn signal(&self, signal: &str) {
         self.lent.as_ref().expect("a private broker").signal(0, signal);
     }
 
-    /// A broker that has listeners with TLS too.
+    /// Starts a dedicated broker that also has TLS listeners.
     pub(crate) async fn with_tls(certificates: &Certificates) -> Self {
         let tls = Some(certificates.into());
         Self::with(&KafkaOptions { tls, ..KafkaOptions::default() }).await
@@ -82,7 +87,7 @@ impl Broker {
         Self { address: kafka.brokers(), with_tls: Some(kafka), lent: None }
     }
 
-    /// The configuration of a sink that connects to one listener of a private broker.
+    /// Returns the configuration of a sink that connects to one listener of a dedicated broker.
     pub(crate) fn config_of(
         &self,
         listener: KafkaListener,
@@ -116,11 +121,11 @@ impl Broker {
         }
     }
 
-    /// A name that no topic has.
     pub(crate) fn name(&self) -> Topic {
         Arc::from(format!("sink-{}", uuid::Uuid::new_v4()))
     }
 
+    /// Creates an unreplicated topic with a unique name and the given topic settings.
     pub(crate) async fn create(&self, partitions: i32, config: &[(&str, &str)]) -> Topic {
         let name = self.name();
         self.create_named(&name, partitions, config).await;
@@ -135,12 +140,12 @@ impl Broker {
         Topics::named(&self.address, topic).delete("").await;
     }
 
-    /// (partition, value) of everything in the topic, by partition.
+    /// Returns the partition and value of every record, ordered by partition and offset.
     pub(crate) fn read(&self, topic: &str) -> Vec<(i32, Vec<u8>)> {
         self.records(topic, |record| (record.partition, record.value.unwrap_or_default()))
     }
 
-    /// (key, value) of everything in the topic, in order within a partition.
+    /// Returns the key and value of every record, ordered by partition and offset.
     pub(crate) fn read_keyed(&self, topic: &str) -> Vec<(String, Vec<u8>)> {
         self.records(topic, |record| {
             let key = String::from_utf8(record.key.unwrap_or_default()).expect("text");
@@ -148,10 +153,10 @@ impl Broker {
         })
     }
 
-    fn records<T>(&self, topic: &str, of: impl FnMut(Record) -> T) -> Vec<T> {
+    fn records<T>(&self, topic: &str, convert: impl FnMut(Record) -> T) -> Vec<T> {
         let mut reader = Reader::new(&Topics::named(&self.address, topic));
         let mut records = reader.read_to_end().to_vec();
         records.sort_by_key(|record| (record.partition, record.offset));
-        records.into_iter().map(of).collect()
+        records.into_iter().map(convert).collect()
     }
 }

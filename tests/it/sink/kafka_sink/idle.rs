@@ -1,4 +1,4 @@
-//! Sinks and topics that get no events.
+//! Tests the Kafka sink while it, or one of its topics, gets no events. A `SinkDriver` takes the relay's place.
 
 use std::time::Duration;
 
@@ -30,27 +30,30 @@ async fn a_deleted_idle_topic_is_created_only_for_its_next_event() {
     tokio::join!(delete_idle_topic(None), delete_idle_topic(Some(CreateTopics::default())));
 }
 
+/// Deletes an idle topic, and checks that only its next event recreates it. Without `create_topics`, the broker creates it.
 async fn delete_idle_topic(create_topics: Option<CreateTopics>) {
     let broker = Broker::shared();
-    // Both creations then use the broker's default number of partitions.
+    // The test does not create the topic, so that it gets the broker's default number of partitions both times.
     let topic = broker.name();
     let properties = [("topic.metadata.refresh.interval.ms".to_owned(), Secret::new("200"))].into();
     let config = KafkaConfig { properties, create_topics, ..broker.config() };
     let topics = Topics::named(&kafka_brokers(), &topic);
-    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
-    relay.push([event(&topic, "k", vec![0])]);
-    relay.run_to_end().await;
+    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    driver.push([event(&topic, "k", vec![0])]);
+    driver.run_to_end().await;
 
-    let resets = relay.resets;
+    // The sink replaces its producer, which it reports as a reset.
+    let resets = driver.resets;
     broker.delete(&topic).await;
-    relay.run_until("a producer without the topic", |relay| relay.resets > resets).await;
-    // This is long enough for five lookups.
-    relay.run_for(Duration::from_secs(1)).await;
-    assert!(!topics.exists(""));
-    assert_eq!(relay.blocked(Some(&topic)), None);
+    driver.run_until("a producer without the topic", |driver| driver.resets > resets).await;
+    // This is long enough for five metadata refreshes, none of which may recreate the topic.
+    driver.run_for(Duration::from_secs(1)).await;
+    let no_suffix = "";
+    assert!(!topics.exists(no_suffix));
+    assert_eq!(driver.blocked(Some(&topic)), None);
 
-    relay.push((1..20).map(|number| event(&topic, "k", vec![number])));
-    relay.run_to_end().await;
+    driver.push((1..20).map(|number| event(&topic, "k", vec![number])));
+    driver.run_to_end().await;
     assert_eq!(first_bytes(&broker, &topic), Vec::from_iter(1..20));
-    relay.stop().await;
+    driver.stop().await;
 }

@@ -1,5 +1,9 @@
-//! Brokers that forget a producer, and services that implement Kafka's protocol differently. A proxy in front of a
-//! real broker imitates them.
+//! Tests the Kafka sink against brokers that forget a producer, and against services that implement Kafka's protocol
+//! differently. A proxy in front of a real broker imitates them, and a `SinkDriver` takes the relay's place.
+//!
+//! A broker that has forgotten an idempotent producer accepts any sequence number, so a batch can overtake a failed
+//! one. Brokers expire producers by record timestamps. An event is *old* if its timestamp could cause that, and the
+//! sink must then keep only one batch in flight per partition.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,23 +19,23 @@ use super::{first_occurrences, setup};
 use crate::sink::driver::SinkDriver;
 use crate::support::{KafkaOptions, KafkaProxy, wait_until};
 
-/// Kafka forgets a producer whose last batch has timestamps that are a day old.
+/// This age is well above Kafka's default producer expiry of one day.
 const THREE_DAYS: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_events_stay_in_order_when_the_broker_has_forgotten_their_producer() {
     let fixture = Fixture::new(1, THREE_DAYS).await;
-    let mut relay = fixture.start_and_deliver_event_0().await;
-    fixture.forget_producer_and_refuse_event_1(&mut relay).await;
+    let mut driver = fixture.start_and_deliver_event_0().await;
+    fixture.forget_producer_and_refuse_event_1(&mut driver).await;
 
-    relay.push(fixture.events(2..20));
+    driver.push(fixture.events(2..20));
     // A sink that does not wait for the response sends the later events in this time.
-    relay.run_for(Duration::from_millis(500)).await;
+    driver.run_for(Duration::from_millis(500)).await;
     fixture.proxy.release_responses();
-    relay.run_to_end().await;
+    driver.run_to_end().await;
 
     assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..20));
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,23 +44,23 @@ async fn the_brokers_producer_expiry_decides_which_events_are_old() {
     let properties = vec![("producer.id.expiration.ms", "2400000".to_owned())];
     let broker = Broker::with(&KafkaOptions { properties, ..KafkaOptions::default() }).await;
     let mut fixture = Fixture::with_broker(broker, 1, Duration::ZERO).await;
-    let mut relay = fixture.start_and_deliver_event_0().await;
+    let mut driver = fixture.start_and_deliver_event_0().await;
 
     // A second batch in flight shows that the sink has learned an expiry.
     fixture.proxy.hold_responses();
-    fixture.send(&mut relay, 1..2).await;
+    fixture.send(&mut driver, 1..2).await;
     fixture.event_age = Duration::from_secs(20 * 60);
-    fixture.send(&mut relay, 2..3).await;
+    fixture.send(&mut driver, 2..3).await;
 
     let earlier_requests = fixture.proxy.produced().requests;
-    relay.push(fixture.events(3..4));
-    relay.run_for(Duration::from_millis(500)).await;
+    driver.push(fixture.events(3..4));
+    driver.run_for(Duration::from_millis(500)).await;
     assert_eq!(fixture.proxy.produced().requests, earlier_requests, "event 2 is old");
 
     fixture.proxy.release_responses();
-    relay.run_to_end().await;
+    driver.run_to_end().await;
     assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..4));
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,34 +85,34 @@ async fn a_stated_expiry_allows_several_batches_when_the_brokers_hide_theirs() {
     let mut fixture = Fixture::new(1, Duration::ZERO).await;
     fixture.proxy.faults().denies_broker_settings = true;
     fixture.stated_expiry = Some(THREE_DAYS);
-    let mut relay = fixture.start_and_deliver_event_0().await;
+    let mut driver = fixture.start_and_deliver_event_0().await;
 
     fixture.proxy.hold_responses();
-    fixture.send(&mut relay, 1..2).await;
-    fixture.send(&mut relay, 2..3).await;
+    fixture.send(&mut driver, 1..2).await;
+    fixture.send(&mut driver, 2..3).await;
     fixture.proxy.release_responses();
-    relay.run_to_end().await;
+    driver.run_to_end().await;
 
     assert_eq!(fixture.proxy.produced().max_in_flight_per_partition, 2);
     assert_eq!(fixture.numbers_in_topic(), [0, 1, 2]);
-    relay.stop().await;
+    driver.stop().await;
 }
 
 /// The sink cannot foresee that a broker forgets a producer sooner than its settings say.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
-    let mut relay = fixture.start_and_deliver_event_0().await;
-    fixture.forget_producer_and_refuse_event_1(&mut relay).await;
+    let mut driver = fixture.start_and_deliver_event_0().await;
+    fixture.forget_producer_and_refuse_event_1(&mut driver).await;
 
-    fixture.send(&mut relay, 2..20).await;
+    fixture.send(&mut driver, 2..20).await;
     fixture.proxy.release_responses();
-    relay.run_to_end().await;
+    driver.run_to_end().await;
 
     let numbers = fixture.numbers_in_topic();
     assert!(numbers.starts_with(&[0, 2]), "the broker must accept the gap: {numbers:?}");
     assert!(numbers.ends_with(&Vec::from_iter(1..20)), "{numbers:?}");
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,23 +122,25 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
     let fixture = Fixture::new(PARTITIONS, THREE_DAYS).await;
     fixture.proxy.faults().produce_latency = Duration::from_millis(10);
     let config = fixture.config(&[("batch.size", "8192")]);
-    let mut relay = setup::with(&config, &[&fixture.topic]).await.expect("the sink starts");
+    let mut driver = setup::with(&config, &[&fixture.topic]).await.expect("the sink starts");
 
     for number in 0..EVENTS {
+        // The period is prime, so that the large events fall on different partitions.
         let size = match number % 397 {
             // This event exceeds `batch.size`.
             100 => 10_000,
             // A batch holds only two of these, and each partition gets three in a row.
             200..212 => 3_000,
+            // The other sizes vary between 10 and 209 bytes.
             _ => 10 + number * 37 % 200,
         };
-        relay.push([fixture.event(number, size as usize)]);
+        driver.push([fixture.event(number, size as usize)]);
         // Most events arrive while a batch of their partition is in flight.
         if number.is_multiple_of(250) {
-            relay.run_for(Duration::from_millis(5)).await;
+            driver.run_for(Duration::from_millis(5)).await;
         }
     }
-    relay.run_to_end().await;
+    driver.run_to_end().await;
 
     let produced = fixture.proxy.produced();
     assert_eq!(produced.max_in_flight_per_partition, 1, "{produced:?}");
@@ -142,7 +148,7 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
     let mut expected = Vec::from_iter(0..EVENTS);
     expected.sort_by_key(|number| number % PARTITIONS);
     assert_eq!(fixture.numbers_in_topic(), expected);
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,18 +156,18 @@ async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
     for event_age in [Duration::ZERO, THREE_DAYS] {
         let fixture = Fixture::new(1, event_age).await;
         fixture.proxy.faults().hides_offsets = true;
-        let mut relay = fixture.start().await;
+        let mut driver = fixture.start().await;
 
         for numbers in [0..1, 1..50, 50..51, 51..100] {
-            relay.push(fixture.events(numbers));
+            driver.push(fixture.events(numbers));
             // A sink that redelivers these events would never finish.
-            let is_done = |relay: &SinkDriver| relay.unsettled() == 0 || relay.resets > 3;
-            relay.run_until("the acknowledgements", is_done).await;
+            let is_done = |driver: &SinkDriver| driver.unsettled() == 0 || driver.resets > 3;
+            driver.run_until("the acknowledgements", is_done).await;
         }
 
         assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..100), "age: {event_age:?}");
-        assert_eq!(relay.acked.len(), 100);
-        relay.stop().await;
+        assert_eq!(driver.acked.len(), 100);
+        driver.stop().await;
     }
 }
 
@@ -169,26 +175,26 @@ async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_violation_with_a_throttle_time_closes_no_topic() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
-    let mut relay = fixture.start_and_deliver_event_0().await;
+    let mut driver = fixture.start_and_deliver_event_0().await;
     fixture.proxy.faults().throttle_time_ms = 1_000;
     fixture.proxy.faults().produce_error = Some(Code::PolicyViolation);
 
-    fixture.send(&mut relay, 1..20).await;
+    fixture.send(&mut driver, 1..20).await;
     let topic: &str = &fixture.topic;
-    let blocked = relay.run_until("a report", |relay| relay.blocked(Some(topic)).is_some());
+    let blocked = driver.run_until("a report", |driver| driver.blocked(Some(topic)).is_some());
     timeout(Duration::from_secs(5), blocked).await.ok();
-    assert_eq!(relay.blocked(Some(topic)), None);
-    assert!(relay.poison.is_empty(), "{:?}", relay.poison);
+    assert_eq!(driver.blocked(Some(topic)), None);
+    assert!(driver.poison.is_empty(), "{:?}", driver.poison);
 
     fixture.proxy.faults().produce_error = None;
     let throttling_ended = Instant::now();
-    relay.run_to_end().await;
+    driver.run_to_end().await;
     let delay = throttling_ended.elapsed();
 
     assert!(delay < Duration::from_secs(10), "delivery ended after {delay:?}");
     let numbers_by_key = first_occurrences(fixture.broker.read_keyed(topic));
     assert_eq!(numbers_by_key["k"], Vec::from_iter(0..20));
-    relay.stop().await;
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,10 +224,10 @@ async fn a_trial_waits_out_the_connection_rate_limit_of_msk() {
         ("sasl.password", "secret"),
     ]);
 
-    let relay = setup::trial(&config, &[&fixture.topic]).await.expect("the sink starts");
+    let driver = setup::trial(&config, &[&fixture.topic]).await.expect("the sink starts");
 
     assert!(fixture.proxy.faults().login_errors.is_empty());
-    relay.stop().await;
+    driver.stop().await;
 }
 
 /// A topic behind a proxy, and numbered events for it.
@@ -261,45 +267,46 @@ impl Fixture {
         setup::with(&self.config(&[]), &[&self.topic]).await.expect("the sink starts")
     }
 
-    /// The first acknowledgement ends the lane's slow start, so that the sink gets several events at a time.
+    /// Starts a sink and delivers one event. A lane sends one event at a time until its first acknowledgement, and the
+    /// tests need several in flight.
     async fn start_and_deliver_event_0(&self) -> SinkDriver {
-        let mut relay = self.start().await;
-        relay.push(self.events(0..1));
-        relay.run_to_end().await;
-        relay
+        let mut driver = self.start().await;
+        driver.push(self.events(0..1));
+        driver.run_to_end().await;
+        driver
     }
 
-    /// The event gets a retriable error, which the proxy holds back. It is alone in its batch, because librdkafka sends
-    /// nothing behind five or more unacknowledged records.
-    async fn forget_producer_and_refuse_event_1(&self, relay: &mut SinkDriver) {
+    /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that the proxy holds back.
+    /// The event is alone in its batch, because librdkafka sends nothing behind five or more unacknowledged records.
+    async fn forget_producer_and_refuse_event_1(&self, driver: &mut SinkDriver) {
         self.proxy.faults().has_forgotten_producers = true;
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);
         self.proxy.hold_responses();
-        self.send(relay, 1..2).await;
+        self.send(driver, 1..2).await;
     }
 
     /// Runs a sink, and checks that it sends no batch behind one that fails.
     async fn assert_order_survives_a_forgotten_producer(&self) {
-        let mut relay = self.start_and_deliver_event_0().await;
-        self.forget_producer_and_refuse_event_1(&mut relay).await;
+        let mut driver = self.start_and_deliver_event_0().await;
+        self.forget_producer_and_refuse_event_1(&mut driver).await;
 
-        relay.push(self.events(2..20));
+        driver.push(self.events(2..20));
         // In this time the sink reads the expiry. If it trusted the result, it would send the later events.
-        relay.run_for(Duration::from_secs(3)).await;
+        driver.run_for(Duration::from_secs(3)).await;
         self.proxy.release_responses();
-        relay.run_to_end().await;
+        driver.run_to_end().await;
 
         assert_eq!(self.numbers_in_topic(), Vec::from_iter(0..20));
         assert_eq!(self.proxy.produced().max_in_flight_per_partition, 1);
-        relay.stop().await;
+        driver.stop().await;
     }
 
     /// Enqueues events, and runs the relay until the proxy has received another Produce request.
-    async fn send(&self, relay: &mut SinkDriver, numbers: Range<u32>) {
+    async fn send(&self, driver: &mut SinkDriver, numbers: Range<u32>) {
         let earlier_requests = self.proxy.produced().requests;
-        relay.push(self.events(numbers));
+        driver.push(self.events(numbers));
         wait_until("a Produce request", async || {
-            relay.run_for(Duration::from_millis(10)).await;
+            driver.run_for(Duration::from_millis(10)).await;
             (self.proxy.produced().requests > earlier_requests).then_some(())
         })
         .await;
@@ -309,7 +316,7 @@ impl Fixture {
         numbers.map(|number| self.event(number, 10)).collect()
     }
 
-    /// The value is the number, padded to `size` bytes. Events go to the partitions in turn.
+    /// Builds an event whose value is its number, padded to `size` bytes. Events go to the partitions in turn.
     fn event(&self, number: u32, size: usize) -> RoutedEvent {
         let timestamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() - self.event_age;
         let value = format!("{number:0size$}");
@@ -320,7 +327,7 @@ impl Fixture {
         }
     }
 
-    /// The number of each record, including duplicates, ordered by partition and offset.
+    /// Returns the number of each record, including duplicates, ordered by partition and offset.
     fn numbers_in_topic(&self) -> Vec<u32> {
         let records = self.broker.read(&self.topic).into_iter();
         records.map(|(_, value)| String::from_utf8(value).unwrap().parse().unwrap()).collect()

@@ -1,4 +1,6 @@
-//! Starts a Kafka sink, and makes its events.
+//! Starts a Kafka sink behind a [`SinkDriver`], and builds events for the sink tests.
+//!
+//! In each function, `topics` are those that the sink knows at its start, as if routes named them literally.
 
 use std::sync::Arc;
 
@@ -14,19 +16,22 @@ pub(crate) async fn start(broker: &Broker, topics: &[&Topic]) -> SinkDriver {
     with(&broker.config(), topics).await.expect("the sink starts")
 }
 
-/// As `check` starts a sink.
+/// Starts a sink as `pgoutbox check` does, so that a problem such as a missing topic fails the start.
 pub(crate) async fn trial(config: &KafkaConfig, topics: &[&Topic]) -> Result<SinkDriver, Failure> {
-    started(config, topics, true).await
+    let is_probe = true;
+    started(config, topics, is_probe).await
 }
 
+/// Starts a sink as a running relay does.
 pub(crate) async fn with(config: &KafkaConfig, topics: &[&Topic]) -> Result<SinkDriver, Failure> {
-    started(config, topics, false).await
+    let is_probe = false;
+    started(config, topics, is_probe).await
 }
 
 async fn started(
     config: &KafkaConfig,
     topics: &[&Topic],
-    is_trial: bool,
+    is_probe: bool,
 ) -> Result<SinkDriver, Failure> {
     let topics = &Vec::from_iter(topics.iter().map(ToString::to_string));
     SinkDriver::new(Policy::Park, |mailbox, metrics| {
@@ -37,7 +42,7 @@ async fn started(
             window_bytes: 1 << 20,
             max_event_size: 1 << 20,
             topics,
-            is_trial,
+            is_trial: is_probe,
             needs_broker: true,
             mailbox,
             metrics,

@@ -1,4 +1,7 @@
-//! Events that are too large for their topic, beside others that are not.
+//! Tests how the Kafka sink separates events that exceed their topic's limit of 2,000 bytes from those that fit.
+//!
+//! A `SinkDriver` takes the relay's place. A rejection by the broker makes the sink replace its producer, which the
+//! driver counts in `resets`. The sink avoids that cost by rejecting an event itself if it knows the final size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,13 +14,14 @@ use super::setup::{self, event};
 use super::{TOO_LARGE, compressing, first_occurrences, noise, small_topic};
 use crate::sink::driver::Policy;
 
-/// Event `number` of one of seven keys; one in ten is too large, and two of those have a key.
+/// Builds an event whose value begins with `number`. It is oversized if the number ends in 3.
 fn numbered(topic: &Topic, number: u64) -> RoutedEvent {
     let mut value = format!("{number}|").into_bytes();
     value.resize(if number % 10 == 3 { TOO_LARGE } else { 50 }, b'.');
     event(topic, &key(number), value)
 }
 
+/// Returns an event's key. Each pair of oversized events has a key of its own, and the other events share seven keys.
 fn key(number: u64) -> String {
     match number % 10 {
         3 => format!("large-{}", number / 20),
@@ -29,81 +33,94 @@ fn key(number: u64) -> String {
 async fn a10_one_in_ten_too_large_costs_no_producer() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 3).await;
-    let mut relay = setup::start(&broker, &[&topic]).await;
-    relay.policy = Policy::Park;
-    relay.push([event(&topic, "first", b"0|".to_vec())]);
-    relay.run_to_end().await;
-    let before = relay.resets;
-    for number in 0..2000 {
-        relay.push([numbered(&topic, number)]);
-    }
-    relay.run_to_end().await;
-    assert_eq!((relay.resets, relay.parked()), (before, 200), "no producer was replaced");
+    let mut driver = setup::start(&broker, &[&topic]).await;
+    driver.policy = Policy::Park;
+    driver.push([event(&topic, "first", b"0|".to_vec())]);
+    driver.run_to_end().await;
 
-    // A higher limit is found by the sink itself.
-    broker.configure(&topic, &[("max.message.bytes", "5000")]).await;
-    while relay.parked() > 0 {
-        relay.retry();
-        relay.run_to_end().await;
-        relay.run_for(Duration::from_millis(200)).await;
+    let resets_before = driver.resets;
+    for number in 0..2000 {
+        driver.push([numbered(&topic, number)]);
     }
-    assert_eq!(relay.resets, before);
+    driver.run_to_end().await;
+    assert_eq!((driver.resets, driver.parked()), (resets_before, 200), "no producer was replaced");
+
+    // The sink discovers a higher limit without an operator's request.
+    broker.configure(&topic, &[("max.message.bytes", "5000")]).await;
+    while driver.parked() > 0 {
+        driver.retry();
+        driver.run_to_end().await;
+        driver.run_for(Duration::from_millis(200)).await;
+    }
+    assert_eq!(driver.resets, resets_before);
     let mut expected: BTreeMap<String, Vec<u64>> = BTreeMap::from([("first".to_owned(), vec![0])]);
-    (0..2000).for_each(|number| expected.entry(key(number)).or_default().push(number));
+    for number in 0..2000 {
+        expected.entry(key(number)).or_default().push(number);
+    }
     assert_eq!(first_occurrences(broker.read_keyed(&topic)), expected);
-    relay.stop().await;
+    driver.stop().await;
 }
 
-/// An event just above the limit is refused by the broker too, where the sink does not know better.
 #[tokio::test(flavor = "multi_thread")]
 async fn a10_the_limit_is_known_to_the_byte() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
-    let mut relay = setup::start(&broker, &[&topic]).await;
-    relay.policy = Policy::Drop;
-    relay.push([event(&topic, "k", noise(1))]);
-    relay.run_to_end().await;
-    let before = relay.resets;
-    relay.push((1850..2000).map(|length| event(&topic, "k", noise(length))));
-    relay.run_to_end().await;
-    assert_eq!(relay.resets, before, "no broker has refused anything");
+    let mut driver = setup::start(&broker, &[&topic]).await;
+    driver.policy = Policy::Drop;
+    driver.push([event(&topic, "k", noise(1))]);
+    driver.run_to_end().await;
+
+    // Find the largest value that the sink accepts. The limit also covers the record's overhead.
+    let resets_before = driver.resets;
+    driver.push((1850..2000).map(|length| event(&topic, "k", noise(length))));
+    driver.run_to_end().await;
+    assert_eq!(driver.resets, resets_before, "no broker has refused anything");
     let largest = broker.read(&topic).iter().map(|(_, value)| value.len()).max();
     let largest = largest.expect("some fit");
     assert!(largest > 1900, "{largest}");
-    assert!(relay.poison.iter().all(|(_, failure)| failure.class() == Class::Poison));
-    relay.stop().await;
+    assert!(driver.poison.iter().all(|(_, failure)| failure.class() == Class::Poison));
+    driver.stop().await;
 
-    let mut relay = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
-    relay.policy = Policy::Drop;
-    relay.push([largest, largest + 1].map(|length| event(&topic, "k", noise(length))));
-    relay.run_to_end().await;
-    let refused: Vec<u64> = relay.poison.iter().map(|(id, _)| *id).collect();
-    assert_eq!(refused, [1], "the broker agrees");
-    relay.stop().await;
+    // A compressing sink leaves the decision to the broker, which rejects only the second of these two events.
+    let mut driver = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
+    driver.policy = Policy::Drop;
+    driver.push([largest, largest + 1].map(|length| event(&topic, "k", noise(length))));
+    driver.run_to_end().await;
+    let rejected: Vec<u64> = driver.poison.iter().map(|(id, _)| *id).collect();
+    assert_eq!(rejected, [1], "the broker agrees");
+    driver.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a10_compressed_events_are_judged_by_the_broker_now_and_then() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 3).await;
-    let mut relay = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
-    relay.policy = Policy::Park;
-    relay.push([event(&topic, "k", vec![b'.'; 20 * TOO_LARGE])]);
-    relay.run_to_end().await;
-    assert_eq!(relay.settled(), 1, "compressed, it is small");
-    let before = relay.resets;
+    let mut driver = setup::with(&compressing(&broker), &[&topic]).await.expect("the sink starts");
+    driver.policy = Policy::Park;
+    driver.push([event(&topic, "k", vec![b'.'; 20 * TOO_LARGE])]);
+    driver.run_to_end().await;
+    assert_eq!(driver.settled(), 1, "compressed, it is small");
+
+    // One event in ten is now oversized even after compression.
+    let resets_before = driver.resets;
     for number in 0..1000 {
-        relay.push([match number % 10 {
+        driver.push([match number % 10 {
             3 => event(&topic, &key(number), noise(TOO_LARGE)),
             _ => numbered(&topic, number),
         }]);
     }
-    relay.run_to_end().await;
-    assert_eq!(relay.parked(), 100);
-    assert!(relay.resets - before < 20, "{} producers for a hundred", relay.resets - before);
+    driver.run_to_end().await;
+    assert_eq!(driver.parked(), 100);
+    assert!(
+        driver.resets - resets_before < 20,
+        "{} producers for a hundred",
+        driver.resets - resets_before
+    );
+
+    // Those that the broker rejected are poison. The sink only suspects the others, and does not send them.
     let is_poison = |failure: &Failure| failure.class() == Class::Poison;
-    assert!(relay.poison.iter().any(|(_, failure)| is_poison(failure)));
-    let unsure = relay.poison.iter().find(|(_, failure)| !is_poison(failure));
-    assert_eq!(unsure.and_then(|(_, failure)| failure.peer_code()), Some("maybe_too_large"));
-    relay.stop().await;
+    assert!(driver.poison.iter().any(|(_, failure)| is_poison(failure)));
+    let suspected = driver.poison.iter().find(|(_, failure)| !is_poison(failure));
+    assert_eq!(suspected.and_then(|(_, failure)| failure.peer_code()), Some("maybe_too_large"));
+    driver.stop().await;
 }

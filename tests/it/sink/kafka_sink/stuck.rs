@@ -1,4 +1,5 @@
-//! Partitions that can take nothing, beside others that can.
+//! Tests the Kafka sink with partitions and topics that accept no events. A `SinkDriver` takes the relay's place. Its
+//! `resets` count how often the sink has returned all events in flight.
 
 use pgoutbox::internals::failure::Class;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -9,6 +10,7 @@ use super::{TOO_LARGE, first_occurrences, small_topic};
 use crate::sink::driver::{Policy, SinkDriver};
 use crate::support::wait_until;
 
+/// Builds an event of one of ten keys, whose value begins with `number`.
 fn numbered(topic: &Topic, number: u64) -> RoutedEvent {
     event(topic, &format!("key-{}", number % 10), format!("{number}|").into_bytes())
 }
@@ -17,70 +19,79 @@ fn numbered(topic: &Topic, number: u64) -> RoutedEvent {
 async fn a_partition_that_can_take_nothing_gives_back_what_is_out_and_harms_no_other() {
     let mut broker = Broker::pair().await;
     let topic = broker.create_spread().await;
-    let copied = broker.create_copied(&[("min.insync.replicas", "2")]).await;
-    let mut relay = setup::start(&broker, &[&topic, &copied]).await;
-    relay.push((0..100).map(|number| numbered(&topic, number)));
-    relay.push([numbered(&copied, 0)]);
-    relay.run_to_end().await;
+    let replicated = broker.create_copied(&[("min.insync.replicas", "2")]).await;
+    let mut driver = setup::start(&broker, &[&topic, &replicated]).await;
+    driver.push((0..100).map(|number| numbered(&topic, number)));
+    driver.push([numbered(&replicated, 0)]);
+    driver.run_to_end().await;
+
+    // One partition of `topic` loses its leader, and `replicated` has too few in-sync replicas.
     broker.kill_second().await;
-    relay.push([numbered(&copied, 1)]);
-    relay.push((100..200).map(|number| numbered(&topic, number)));
-    let are_blocked = |relay: &SinkDriver| {
-        [&topic, &copied].map(|it| relay.blocked(Some(it))).iter().all(Option::is_some)
+    driver.push([numbered(&replicated, 1)]);
+    driver.push((100..200).map(|number| numbered(&topic, number)));
+    let are_blocked = |driver: &SinkDriver| {
+        driver.blocked(Some(&topic)).is_some() && driver.blocked(Some(&replicated)).is_some()
     };
-    relay.run_until("the sink's report", |relay| are_blocked(relay) && relay.out() == 0).await;
-    assert_eq!(relay.blocked(Some(&topic)), Some("LEADER_NOT_AVAILABLE"));
-    assert_eq!(relay.blocked(Some(&copied)), Some("NOT_ENOUGH_REPLICAS"));
-    // One is that of the other topic.
-    let settled = relay.settled() - 1;
-    let resets = relay.resets;
+    driver.run_until("the sink's report", |driver| are_blocked(driver) && driver.out() == 0).await;
+    assert_eq!(driver.blocked(Some(&topic)), Some("LEADER_NOT_AVAILABLE"));
+    assert_eq!(driver.blocked(Some(&replicated)), Some("NOT_ENOUGH_REPLICAS"));
+
+    // The other partition of `topic` continues. The count leaves out the one settled event of `replicated`.
+    let settled_in_topic = |driver: &SinkDriver| driver.settled() - 1;
+    let settled = settled_in_topic(&driver);
+    let resets = driver.resets;
     assert!((101..200).contains(&settled), "the other partition's: {settled}");
-    relay.push((200..300).map(|number| numbered(&topic, number)));
-    relay
-        .run_until("the sink's report", |relay| relay.settled() - 1 == settled + settled - 100)
-        .await;
-    assert_eq!((relay.out(), relay.resets), (0, resets));
+
+    // The next hundred events have the same keys, so equally many go to the healthy partition.
+    let healthy_per_hundred = settled - 100;
+    let expected = settled + healthy_per_hundred;
+    driver.push((200..300).map(|number| numbered(&topic, number)));
+    driver.run_until("the sink's report", |driver| settled_in_topic(driver) == expected).await;
+    assert_eq!((driver.out(), driver.resets), (0, resets));
 
     broker.start_second_again().await;
-    relay.run_to_end().await;
-    assert!([&topic, &copied].iter().all(|it| relay.blocked(Some(it)).is_none()));
+    driver.run_to_end().await;
+    assert!([&topic, &replicated].iter().all(|it| driver.blocked(Some(it)).is_none()));
     for (key, numbers) in first_occurrences(broker.read_keyed(&topic)) {
         assert!(numbers.is_sorted() && numbers.len() == 30, "{key}: {numbers:?}");
     }
-    relay.stop().await;
+    driver.stop().await;
 }
 
-/// Without keys, a compacted topic takes none of them: the fault is the topic's, or the route's.
+/// A compacted topic rejects every record without a key. From the third rejection in a row, the sink blames the topic
+/// or the route instead of the event.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_refuses_one_after_the_other_is_to_blame_itself() {
     let broker = Broker::shared();
     let topic = broker.create(1, &[("cleanup.policy", "compact")]).await;
-    let mut relay = setup::start(&broker, &[&topic]).await;
-    relay.policy = Policy::Drop;
-    relay.push((0..5).map(|number| RoutedEvent { key: None, ..numbered(&topic, number) }));
-    relay.run_to_end().await;
-    let classes: Vec<Class> = relay.poison.iter().map(|(_, failure)| failure.class()).collect();
+    let mut driver = setup::start(&broker, &[&topic]).await;
+    driver.policy = Policy::Drop;
+    driver.push((0..5).map(|number| RoutedEvent { key: None, ..numbered(&topic, number) }));
+    driver.run_to_end().await;
+    let classes: Vec<Class> = driver.poison.iter().map(|(_, failure)| failure.class()).collect();
     assert_eq!(classes[..2], [Class::Poison; 2]);
     assert_eq!(classes[2..], [Class::Fixable; 3]);
-    relay.push([numbered(&topic, 5)]);
-    relay.run_to_end().await;
-    relay.push([RoutedEvent { key: None, ..numbered(&topic, 6) }]);
-    relay.run_to_end().await;
-    assert_eq!(relay.poison[5].1.class(), Class::Poison, "it has taken one");
-    relay.stop().await;
+
+    // An accepted event ends the series, so the next rejected one is poison again.
+    driver.push([numbered(&topic, 5)]);
+    driver.run_to_end().await;
+    driver.push([RoutedEvent { key: None, ..numbered(&topic, 6) }]);
+    driver.run_to_end().await;
+    assert_eq!(driver.poison[5].1.class(), Class::Poison, "it has taken one");
+    driver.stop().await;
 }
 
-/// Whoever has mended something need not wait for the next look.
+/// An operator who has raised the limit need not wait until the sink next reads the topic's settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_higher_limit_is_tried_at_once_when_somebody_asks() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
     let mut other_sink = setup::start(&broker, &[&topic]).await;
-    let mut relay = setup::start(&broker, &[&topic]).await;
-    relay.policy = Policy::Park;
-    relay.push([event(&topic, "k", vec![b'1'; TOO_LARGE])]);
-    relay.run_to_end().await;
-    assert_eq!(relay.parked(), 1);
+    let mut driver = setup::start(&broker, &[&topic]).await;
+    driver.policy = Policy::Park;
+    driver.push([event(&topic, "k", vec![b'1'; TOO_LARGE])]);
+    driver.run_to_end().await;
+    assert_eq!(driver.parked(), 1);
 
     // The broker applies a new limit some time after the controller has accepted it. The other sink finds out when.
     broker.configure(&topic, &[("max.message.bytes", "5000")]).await;
@@ -93,10 +104,10 @@ async fn a_higher_limit_is_tried_at_once_when_somebody_asks() {
     })
     .await;
 
-    relay.hurry();
-    relay.retry();
-    relay.run_to_end().await;
-    assert_eq!((relay.parked(), relay.settled()), (0, 1));
-    relay.stop().await;
+    driver.hurry();
+    driver.retry();
+    driver.run_to_end().await;
+    assert_eq!((driver.parked(), driver.settled()), (0, 1));
+    driver.stop().await;
     other_sink.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Coming in by a token (SASL OAUTHBEARER), which brokers check and which does not live long.
+//! Tests how the Kafka sink authenticates with short-lived tokens (SASL OAUTHBEARER), against brokers that verify them.
 
 use std::time::Duration;
 
@@ -16,10 +16,12 @@ use crate::support::{
     Settings, TokenCheck, TokenServer, Topics, wait_while_moving,
 };
 
-/// One broker, since a JVM takes its time.
+/// All cases share one broker, because a broker is slow to start. The valid client secret is `hush hush`, and no
+/// failure may reveal a secret or a command's output.
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
-    let server = TokenServer::start(Duration::from_secs(8)).await;
+    let token_lifetime = Duration::from_secs(8);
+    let server = TokenServer::start(token_lifetime).await;
     let tokens = Some(TokenCheck::Keys(server.keys()));
     let broker = Broker::with(&KafkaOptions { tokens, ..KafkaOptions::default() }).await;
     let config = |source| {
@@ -28,11 +30,11 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
         let config = broker.config_of(KafkaListener::Token, &properties);
         KafkaConfig { tokens: Some(KafkaTokens { source, extensions: vec![] }), ..config }
     };
-    let command = |line: &str| {
+    let command_config = |line: &str| {
         let arguments = vec![Secret::new("-c"), Secret::new(line)];
         config(TokenSource::Command(SecretCommand { program: "sh".to_owned(), arguments }))
     };
-    let client = |secret: &str| {
+    let oidc_config = |secret: &str| {
         config(TokenSource::Oidc(OidcClient {
             url: server.url(),
             id: "relay".to_owned(),
@@ -42,27 +44,29 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
         }))
     };
 
-    delivers(&broker, &command(&format!("echo {}", server.token("kafka")))).await;
+    // The broker accepts only tokens for the audience `kafka`.
+    delivers(&broker, &command_config(&format!("echo {}", server.token("kafka")))).await;
 
     let topic = broker.create(1, &[]).await;
-    let mut relay = setup::with(&client("hush hush"), &[&topic]).await.expect("the sink starts");
-    relay.push([event(&topic, "k", vec![1])]);
-    relay.run_to_end().await;
-    // Its first session has ended by then, and the one after it.
+    let mut driver =
+        setup::with(&oidc_config("hush hush"), &[&topic]).await.expect("the sink starts");
+    driver.push([event(&topic, "k", vec![1])]);
+    driver.run_to_end().await;
+    // Once five tokens have been issued, the sink's first two SASL sessions have expired.
     wait_while_moving("tokens to be renewed", async || match server.given() {
-        given if given >= 5 => Ok(()),
-        given => Err(given),
+        issued if issued >= 5 => Ok(()),
+        issued => Err(issued),
     })
     .await;
-    relay.push([event(&topic, "k", vec![2])]);
-    relay.run_to_end().await;
-    assert_eq!((broker.read(&topic).len(), relay.resets), (2, 0));
-    relay.stop().await;
+    driver.push([event(&topic, "k", vec![2])]);
+    driver.run_to_end().await;
+    assert_eq!((broker.read(&topic).len(), driver.resets), (2, 0));
+    driver.stop().await;
 
     for (config, expected) in [
-        (command("echo hush; exit 3"), "`token_command` failed with exit code 3"),
-        (client("hush"), "did not issue a token to client `relay`: invalid_client"),
-        (command(&format!("echo {}", server.token("others"))), "rejected the token"),
+        (command_config("echo hush; exit 3"), "`token_command` failed with exit code 3"),
+        (oidc_config("hush"), "did not issue a token to client `relay`: invalid_client"),
+        (command_config(&format!("echo {}", server.token("others"))), "rejected the token"),
     ] {
         let failure = refusal(&config).await;
         assert_eq!(failure.class(), Class::Fixable, "{failure}");
@@ -71,7 +75,7 @@ async fn tokens_let_the_relay_in_and_are_renewed_while_it_is_idle() {
     }
 }
 
-/// As with Amazon MSK, whose signature the broker makes again.
+/// The broker imitates Amazon MSK: it recomputes the URL's signature, with the secret access key `hush`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_url_signed_with_aws_credentials_lets_the_relay_in() {
     let tokens = Some(TokenCheck::SignedUrls);
@@ -82,6 +86,7 @@ async fn a_url_signed_with_aws_credentials_lets_the_relay_in() {
     database.create_outbox().await;
     let settings = Settings::new(&database, &topics);
     Program::init(&settings, &database.admin_url());
+
     let settings = settings
         .with("sinks.events.kafka.brokers", json!([kafka.brokers_of(KafkaListener::Token)]))
         .with_kafka_property("security.protocol", "sasl_plaintext")
@@ -95,9 +100,11 @@ async fn a_url_signed_with_aws_credentials_lets_the_relay_in() {
         ];
         Program::start_with(&settings, &[], &environment)
     };
+
     let mut refused = start("wrong");
     refused.wait_for_log(&["rejected the IAM identity"]).await;
     refused.kill();
+
     let mut relay = start("hush");
     relay.wait_state("streaming").await;
     database.insert("order", "a", 1).await;
