@@ -1,4 +1,4 @@
-//! The NATS sink.
+//! Tests the NATS JetStream sink by running the relay against private NATS servers. Events carry a number in their payload.
 
 use serde_json::json;
 
@@ -19,25 +19,25 @@ async fn nothing_is_lost_or_reordered_when_the_stream_leader_is_killed() {
     });
     let streams = nodes[0].streams().await;
     streams.create("S", json!({"subjects": ["outbox.>"], "num_replicas": 3})).await;
-    let leader = async || {
-        wait_until("a leader", async || {
-            streams.api("INFO.S", json!({})).await["cluster"]["leader"].as_str().map(str::to_owned)
-        })
-        .await
-    };
-    let leader = leader().await;
-    // The relay connects to the first server, so it also loses its connection.
+    let leader = wait_until("a leader", async || {
+        streams.api("INFO.S", json!({})).await["cluster"]["leader"].as_str().map(str::to_owned)
+    })
+    .await;
+
+    // Move the leader, whose name is `n<port>`, to the front. The relay connects to it, and so also loses its connection.
     nodes.sort_by_key(|node| format!("n{}", node.port) != leader);
     let servers = nodes.each_ref().map(NatsServer::url);
     let outbox = SinkOutbox::create(json!({"nats": {"servers": servers}}), json!({})).await;
     let relay = Relay::streaming(&outbox.settings).await;
     let delivered =
         async || relay.metric("pgoutbox_events_delivered_total", &[]).await.unwrap_or(0.0);
+
     outbox.insert_many(0..4000).await;
     wait_until("the first deliveries", async || (delivered().await > 0.0).then_some(())).await;
     nodes[0].process.kill();
     outbox.insert_many(4000..4200).await;
     outbox.settle([]).await;
+
     let stored = nodes[1].streams().await.read("S", 0).await;
     assert_complete_and_ordered(&Vec::from_iter(stored.iter().map(|it| number(&it.body))), 4200);
 }
@@ -51,10 +51,14 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     let sink = json!({"nats": {"servers": server.url(), "create_stream": {"subjects": "a.>"}}});
     let route = json!({"subject": "${aggregate_id}", "headers_from": "headers", "cloudevents": {"source": "/"}});
     let outbox = SinkOutbox::create(sink, route).await;
+    // The second run shows that `check` has not created the stream.
     for _ in 0..2 {
-        let output = run(&outbox.settings, "check", &[]).1;
+        let (_, output) = run(&outbox.settings, "check", &[]);
         assert!(output.contains("`OUTBOX` for `a.>` does not exist yet"), "{output}");
     }
+
+    // Events 0 to 6 have an unsafe or denied subject. Event 7 has a reserved header, 8 is padded beyond `max_payload`,
+    // and no stream has the subject of 9. Only event 10 can be delivered.
     let _relay = Relay::streaming(&outbox.settings).await;
     for (n, subject) in
         (0..).zip(["a.*", "a.>", "a.b c", "a..b", "$JS.API.INFO", "_INBOX.a", "a.denied"])
@@ -66,6 +70,7 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     outbox.database.insert("order", "B", 9).await;
     outbox.database.insert("order", "a.é", 10).await;
     outbox.settle(0..10).await;
+
     let listed = parked(&outbox.settings, &["list", "--json"]);
     for reason in [
         "not a legal subject",
@@ -76,6 +81,7 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     ] {
         assert!(listed.contains(reason), "{reason}: {listed}");
     }
+
     let streams = server.streams().await;
     let [message] = &*streams.read("OUTBOX", 0).await else { panic!("one message") };
     assert_eq!(
@@ -83,9 +89,10 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
         ["a.%C3%A9", "application/json"]
     );
 
+    // A stream for the subject `B` releases event 9.
     streams.create("B", json!({"storage": "memory", "max_msgs": 10})).await;
     outbox.settle(0..9).await;
-    let output = run(&outbox.settings, "check", &[]).1;
+    let (_, output) = run(&outbox.settings, "check", &[]);
     for risk in ["is stored in memory", "has one replica", "discards its oldest"] {
         assert!(output.contains(&format!("stream `B` {risk}")), "{output}");
     }
@@ -101,13 +108,16 @@ async fn a_redelivery_is_deduplicated_but_a_reused_id_is_not() {
     .await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..1).await;
+
+    // Insert the row again under the same ID: first unchanged, and then with another payload.
     for payload in ["payload", r#"'{"n": 1}'"#] {
-        let again = format!(
+        let reinsert = format!(
             "WITH old AS (DELETE FROM outbox RETURNING *)
              INSERT INTO outbox SELECT id, aggregate_type, aggregate_id, type, {payload}, created_at FROM old"
         );
-        outbox.database.sql().run(&again).await;
+        outbox.database.sql().run(&reinsert).await;
     }
+
     outbox.settle([]).await;
     let stored = server.streams().await.read("OUTBOX", 0).await;
     assert_eq!(Vec::from_iter(stored.iter().map(|it| number(&it.body))), [0, 1]);
@@ -121,7 +131,8 @@ async fn logins_work_over_mutual_tls() {
     let user = nkeys::KeyPair::new_user();
     let tls = json!({"cert_file": files.certificate(), "key_file": files.key(), "ca_file": ca, "verify": true});
     let outbox = SinkOutbox::create(json!({"stdout": {}}), json!({})).await;
-    for (accepted, mut sink, secret) in [
+
+    for (authorization, mut sink, secret_setting) in [
         (
             json!({"user": "u", "password": "p"}),
             json!({"username": "u", "password": "p"}),
@@ -134,14 +145,19 @@ async fn logins_work_over_mutual_tls() {
             "nkey",
         ),
     ] {
-        let server = NatsServer::start(&format!("tls: {tls}\nauthorization: {accepted}"));
+        let server = NatsServer::start(&format!("tls: {tls}\nauthorization: {authorization}"));
         sink["servers"] = server.url().into();
         sink["tls"] = json!({"ca_file": ca, "cert_file": certificate, "key_file": key});
         let settings = outbox.settings.clone().with("sinks.out", json!({"nats": sink}));
         let (passed, output) = run(&settings, "check", &[]);
         assert!(passed, "{output}");
-        let (passed, output) =
-            run(&settings.with(&format!("sinks.out.nats.{secret}"), "hunter2"), "check", &[]);
+
+        // A wrong secret fails the check, and is not printed.
+        let (passed, output) = run(
+            &settings.with(&format!("sinks.out.nats.{secret_setting}"), "hunter2"),
+            "check",
+            &[],
+        );
         assert!(
             !passed && output.contains("the login to") && !output.contains("hunter2"),
             "{output}"
@@ -169,6 +185,7 @@ async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
     streams.create("S", json!({"subjects": ["shop.>"], "max_msg_size": 1000})).await;
     streams.create("dead", json!({})).await;
     let outbox = SinkOutbox::create(json!({"nats": {"servers": server.url()}}), json!({})).await;
+    // The path of the webhook's URL is a secret, which `tail` must not print.
     let url = format!("http://127.0.0.1:{}/hunter2", nginx.port);
     let routes = json!([
         {"match": {"aggregate_type": "refund"}, "sink": "hook", "path": "/refunds"},
@@ -197,6 +214,7 @@ async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
     write().await;
     browser.wait_for("#events ol", &destinations).await;
 
+    // Event 3 is padded beyond the stream's `max_msg_size`.
     outbox.insert_with("a", 3, 1000, json!({})).await;
     let letter = wait_until("the dead letter", async || streams.read("dead", 0).await.pop()).await;
     assert_eq!(number(&letter.body), 3);
@@ -223,6 +241,7 @@ async fn an_account_may_require_a_size_limit_and_its_own_inbox_prefix() {
 #[tokio::test(flavor = "multi_thread")]
 async fn handshake_first_does_not_wait_for_a_greeting() {
     let files = Certificates::new("nats", "127.0.0.1");
+    // nginx sends no NATS greeting, so a certificate error proves that the client began with the TLS handshake.
     let silent = Nginx::start(&format!(
         "ssl_certificate {:?}; ssl_certificate_key {:?};",
         files.certificate(),
@@ -275,6 +294,7 @@ async fn a_created_stream_passes_check_on_a_single_server_and_in_a_cluster() {
         let mentions =
             |severity| checked.of(severity).iter().any(|it| it.contains("stream `OUTBOX`"));
         assert!(!mentions("warning"), "{checked:?}");
+        // Only on a single server does `check` comment on the stream, and that is not a warning.
         assert_eq!(mentions("ok"), replicas == 1, "{checked:?}");
         let stream = server.streams().await.api("INFO.OUTBOX", json!({})).await;
         assert_eq!(stream["config"]["num_replicas"], replicas);

@@ -1,4 +1,7 @@
-//! An outbox table with a relay configuration for one sink.
+//! Provides an outbox table and a relay configuration with one sink, for tests that run the whole relay.
+//!
+//! Each event has a number, which is the member `n` of its JSON payload. A `padding` is the number of filler bytes
+//! that are added to the payload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -7,15 +10,18 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Relay, Server, Settings};
 
+/// How many ordering keys [`SinkOutbox::insert_many`] uses in turn.
 const KEYS: u32 = 20;
 
 pub(super) struct SinkOutbox {
     pub database: Database,
     pub settings: Settings,
+    /// The only route in `settings`.
     pub route: Value,
 }
 
 impl SinkOutbox {
+    /// Creates the outbox in a new database and runs `init`. The sink is named `out`.
     pub(super) async fn create(sink: Value, route: Value) -> Self {
         Self::create_in(Database::create(Server::Newest, "sink").await, sink, route).await
     }
@@ -31,6 +37,7 @@ impl SinkOutbox {
         Self { database, settings, route }
     }
 
+    /// Inserts one event for each number in the range, in one statement.
     pub(super) async fn insert_many(&self, Range { start, end }: Range<u32>) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
@@ -39,16 +46,16 @@ impl SinkOutbox {
         self.database.sql().run(&insert).await;
     }
 
-    /// Each event has a key of its own.
+    /// Inserts one event for each number in the range, each with a key of its own.
     pub(super) async fn insert_keys(
         &self,
-        kind: &str,
+        aggregate_type: &str,
         Range { start, end }: Range<u32>,
         padding: usize,
     ) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             SELECT '{kind}', n, 'happened', jsonb_build_object('n', n, 'pad', repeat('x', {padding})) FROM generate_series({start}, {end} - 1) n"
+             SELECT '{aggregate_type}', n, 'happened', jsonb_build_object('n', n, 'pad', repeat('x', {padding})) FROM generate_series({start}, {end} - 1) n"
         );
         self.database.sql().run(&insert).await;
     }
@@ -68,7 +75,7 @@ impl SinkOutbox {
     }
 }
 
-/// Whether the command succeeded, and all its output.
+/// Runs a pgoutbox command. Returns whether it succeeded, and its standard output followed by its standard error.
 pub(super) fn run(settings: &Settings, command: &str, arguments: &[&str]) -> (bool, String) {
     let output = Relay::command(settings, command, arguments);
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
@@ -78,12 +85,18 @@ pub(super) fn number(body: &[u8]) -> u32 {
     serde_json::from_slice::<Value>(body).unwrap()["n"].as_u64().unwrap().try_into().unwrap()
 }
 
-/// The events of [`SinkOutbox::insert_many`] are all there, and their first deliveries are in order for each key.
+/// Asserts that `numbers` has all the events `0..count` of [`SinkOutbox::insert_many`], and that their first deliveries
+/// are in order for each key.
 pub(super) fn assert_complete_and_ordered(numbers: &[u32], count: u32) {
     let mut seen = BTreeSet::new();
-    let mut newest = BTreeMap::new();
-    for n in numbers.iter().filter(|n| seen.insert(**n)) {
-        assert!(newest.insert(n % KEYS, n) < Some(n), "{n} was overtaken");
+    let mut newest_by_key = BTreeMap::new();
+    for &n in numbers {
+        let is_first_delivery = seen.insert(n);
+        if is_first_delivery && let Some(previous) = newest_by_key.insert(n % KEYS, n) {
+            assert!(previous < n, "{n} was overtaken");
+        }
     }
-    assert_eq!(Vec::from_iter((0..count).filter(|n| !seen.contains(n))), [0; 0], "missing");
+
+    let missing = Vec::from_iter((0..count).filter(|n| !seen.contains(n)));
+    assert_eq!(missing, Vec::<u32>::new(), "missing");
 }

@@ -1,4 +1,6 @@
-//! Upgrades and rollbacks in the middle of a resend, and with a parked dead letter.
+//! Tests upgrades and rollbacks in the middle of a resend, and with a parked dead letter.
+//!
+//! The numbered events belong to one key. The webhook accepts them with 204 or rejects them with 422.
 
 use std::env;
 use std::path::PathBuf;
@@ -8,77 +10,89 @@ use serde_json::json;
 use super::{Scene, XID};
 use crate::support::Relay;
 
-/// The last one without incomplete keys.
+/// The commit of the last release that did not record incomplete keys.
 const RELEASE: &str = "c7366a4d";
 
-/// Its binary and the current one, unless another release is selected.
-fn programs(scene: &Scene) -> Option<[PathBuf; 2]> {
+// These are indexes into the result of `old_and_new_binaries`.
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+/// Returns the old release's binary and the current one, or `None` if `PGOUTBOX_RELEASE` selects another release.
+fn programs(fixture: &Scene) -> Option<[PathBuf; 2]> {
     let old = PathBuf::from(env::var("PGOUTBOX_RELEASES").unwrap()).join(RELEASE);
-    let is_selected = ["", RELEASE].contains(&&*env::var("PGOUTBOX_RELEASE").unwrap_or_default());
-    is_selected.then(|| [old, scene.outbox.settings.program.clone()])
+    let selected = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
+    let is_selected = selected.is_empty() || selected == RELEASE;
+    is_selected.then(|| [old, fixture.outbox.settings.program.clone()])
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn either_release_completes_a_resend_of_the_other() {
+    // The first binary starts the resend. The others take over after events 8 and 20, and the last runs the command.
     for (sequence, command) in [
-        ([1, 0, 0], "resend"),
-        ([1, 0, 1], "resend --cancel"),
-        ([0, 1, 1], "resend"),
-        ([0, 1, 0], "resend --cancel"),
+        ([NEW, OLD, OLD], "resend"),
+        ([NEW, OLD, NEW], "resend --cancel"),
+        ([OLD, NEW, NEW], "resend"),
+        ([OLD, NEW, OLD], "resend --cancel"),
     ] {
-        let mut scene = Scene::new("wal", XID).await;
-        let Some(programs) = programs(&scene) else { return };
-        scene.outbox.settings.program.clone_from(&programs[sequence[0]]);
-        let mut relay = scene.delivered(40).await;
-        scene.expect(0, "resend --all --rate 4 --no-wait", "");
+        let mut fixture = Scene::new("wal", XID).await;
+        let Some(programs) = programs(&fixture) else { return };
+        fixture.outbox.settings.program.clone_from(&programs[sequence[0]]);
+        let mut relay = fixture.delivered(40).await;
+
+        fixture.expect(0, "resend --all --rate 4 --no-wait", "");
         for (event, next) in [(8, sequence[1]), (20, sequence[2])] {
-            scene.wait_for(event).await;
+            fixture.wait_for(event).await;
             relay.kill();
-            scene.outbox.settings.program.clone_from(&programs[next]);
-            relay = Relay::streaming(&scene.outbox.settings).await;
+            fixture.outbox.settings.program.clone_from(&programs[next]);
+            relay = Relay::streaming(&fixture.outbox.settings).await;
         }
-        scene.expect(0, command, "");
-        scene.outbox.settings.program.clone_from(&programs[1]);
-        scene.assert_complete(40);
-        assert!((1..=40).all(|n| scene.accepted.lock().contains(&n)));
+
+        fixture.expect(0, command, "");
+        fixture.outbox.settings.program.clone_from(&programs[NEW]);
+        fixture.assert_complete(40);
+        assert!((1..=40).all(|n| fixture.accepted.lock().contains(&n)));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it() {
-    let mut scene = Scene::new("wal", XID).await;
-    let Some([old, new]) = programs(&scene) else { return };
-    let mut relay = scene.delivered(2).await;
-    scene.respond(|n| if n == 2 { 422 } else { 204 });
-    scene.outbox.settings.program = old;
-    scene.expect(1, "resend --all", "1 key");
+    let mut fixture = Scene::new("wal", XID).await;
+    let Some([old, new]) = programs(&fixture) else { return };
+    let mut relay = fixture.delivered(2).await;
+    fixture.respond(|n| if n == 2 { 422 } else { 204 });
+
+    fixture.outbox.settings.program = old;
+    fixture.expect(1, "resend --all", "1 key");
     relay.terminate().await;
-    scene.init();
-    let _relay = Relay::streaming(&scene.outbox.settings).await;
-    scene.expect(0, "clean --keep 1ms", "2 rows");
-    scene.outbox.settings.program = new;
-    scene.expect(0, "resend --dismiss --reason test", "order/a");
+    fixture.init();
+    let _relay = Relay::streaming(&fixture.outbox.settings).await;
+    fixture.expect(0, "clean --keep 1ms", "2 rows");
+
+    fixture.outbox.settings.program = new;
+    fixture.expect(0, "resend --dismiss --reason test", "order/a");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn either_release_delivers_a_parked_dead_letter_of_the_other() {
-    for first in [0, 1] {
-        let mut scene = Scene::new("wal", XID).await;
-        let Some(programs) = programs(&scene) else { return };
-        scene.set("routes.0.dead_letter", json!({"path": "/dead"}));
-        scene.respond_with_letters(|_| 422, 404);
-        scene.outbox.settings.program.clone_from(&programs[first]);
-        let mut relay = Relay::streaming(&scene.outbox.settings).await;
-        scene.write([1]).await;
-        scene.outbox.settle([1]).await;
+    for (first, second) in [(OLD, NEW), (NEW, OLD)] {
+        let mut fixture = Scene::new("wal", XID).await;
+        let Some(programs) = programs(&fixture) else { return };
+        fixture.set("routes.0.dead_letter", json!({"path": "/dead"}));
+        fixture.respond_with_letters(|_| 422, 404);
+        fixture.outbox.settings.program.clone_from(&programs[first]);
+        let mut relay = Relay::streaming(&fixture.outbox.settings).await;
+        fixture.write([1]).await;
+        fixture.outbox.settle([1]).await;
         relay.terminate().await;
-        scene.respond(|_| 422);
-        scene.outbox.settings.program.clone_from(&programs[1 - first]);
-        let _relay = scene.start();
-        scene.outbox.settle([]).await;
-        assert!(scene.server.read(0)[0].destination.contains("/dead"));
+
+        // The route still rejects the event, but the dead-letter path now accepts it.
+        fixture.respond(|_| 422);
+        fixture.outbox.settings.program.clone_from(&programs[second]);
+        let _relay = fixture.start();
+        fixture.outbox.settle([]).await;
+        assert!(fixture.server.read(0)[0].destination.contains("/dead"));
     }
 }
