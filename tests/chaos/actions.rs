@@ -1,4 +1,6 @@
-//! Everything that a walk can do, with relative frequencies.
+//! Lists the actions from which the chaos test draws each step: faults, application writes and operator commands.
+//!
+//! A *walk* is one seeded run of random actions.
 
 mod bulk;
 mod commands;
@@ -24,24 +26,28 @@ mod writes;
 use crate::walk::Walk;
 use crate::{Result, leaks};
 
-/// Takes a randomly chosen relay, and returns whether the action was possible.
+/// Performs an action on the relay with the given index, and returns whether the action was possible.
 type Run = fn(&mut Walk, usize) -> Result<bool>;
 
 pub struct Action {
+    /// The module that defines the action. `CHAOS_FAULTS` selects actions by group or by name.
     pub group: &'static str,
     pub name: &'static str,
+    /// How often the action is drawn, relative to the others.
     pub weight: u32,
     pub run: Run,
 }
 
 impl Action {
-    /// Released versions are known to lose or reorder events under the other actions.
+    /// Returns whether the action may run while the relays use an earlier release. Released versions are known to lose
+    /// or reorder events under the other actions.
     pub fn suits_old_binary(&self) -> bool {
         ["processes", "writes", "releases"].contains(&self.group)
             || ["unrouted", "retry", "rolling_restart", "standby", "clean"].contains(&self.name)
     }
 }
 
+/// Builds the list of actions from entries of the form `module::function weight`.
 macro_rules! actions {
     ($($group:ident::$name:ident $weight:literal,)*) => {
         &[$(Action {

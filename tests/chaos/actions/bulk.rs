@@ -1,4 +1,8 @@
-//! Transactions that exceed `logical_decoding_work_mem`, and the two settings that decide how they are read.
+//! Defines chaos actions for transactions that exceed `logical_decoding_work_mem`, and for the two settings that decide
+//! how those are read.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use rand::Rng;
 
@@ -7,31 +11,36 @@ use crate::Result;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
+/// Writes more than 64 kB, the initial `logical_decoding_work_mem`, to a table that is not an outbox.
 const BULK: &str = "INSERT INTO bulk SELECT generate_series(1, 1500);";
 
+/// Leaves a large transaction open. It may contain events, and a large subtransaction that is rolled back.
 pub fn bulk_job(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.alter("CREATE TABLE IF NOT EXISTS bulk (n int)")? {
         return Ok(false);
     }
-    let mut batch =
+
+    let mut maybe_events =
         || if walk.rng.random_bool(0.3) { walk.random_batch() } else { Batch::default() };
-    let undone = batch().sql;
-    let Batch { sql, events } = batch();
-    let rollback =
-        (!undone.is_empty()).then(|| format!("SAVEPOINT a; {undone} {BULK} ROLLBACK TO a;"));
-    leave_open(
-        walk,
-        Batch { sql: format!("{BULK} {} {sql}", rollback.unwrap_or_default()), events },
-    )
+    let undone = maybe_events().sql;
+    let Batch { sql, events } = maybe_events();
+    let rollback = if undone.is_empty() {
+        String::new()
+    } else {
+        format!("SAVEPOINT a; {undone} {BULK} ROLLBACK TO a;")
+    };
+    leave_open(walk, Batch { sql: format!("{BULK} {rollback} {sql}"), events })
 }
 
+/// Changes the size above which PostgreSQL spills or streams a transaction.
 pub fn decoding_memory(walk: &mut Walk, _: usize) -> Result<bool> {
     let size = ["64kB", "256kB", "64MB"][walk.rng.random_range(0..3)];
     walk.alter(&format!("ALTER SYSTEM SET logical_decoding_work_mem = '{size}'"))?;
     walk.alter("SELECT pg_reload_conf()")
 }
 
+/// Toggles `large_transactions: stream`, which changes the version of the pgoutput protocol.
 pub fn switch_protocol(walk: &mut Walk, relay: usize) -> Result<bool> {
-    walk.relays[relay].streams ^= true;
+    walk.relays[relay].streams = !walk.relays[relay].streams;
     walk.deploy(relay)
 }

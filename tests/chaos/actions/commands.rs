@@ -1,4 +1,7 @@
-//! Commands at arbitrary moments. They may fail or be interrupted, but must not lose events.
+//! Defines chaos actions that run commands at arbitrary moments. They may fail or be interrupted, but must lose no event.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use rand::Rng;
 
@@ -15,7 +18,8 @@ impl Walk<'_> {
     /// because an action reports whether it was possible.
     pub fn try_command(&mut self, relay: usize, args: &[&str]) -> Result<bool> {
         let limit = self.command_limit();
-        self.cli(relay, args, limit).map(|_| true)
+        self.cli(relay, args, limit)?;
+        Ok(true)
     }
 }
 
@@ -25,17 +29,19 @@ pub fn init(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
     let limit = walk.command_limit();
-    walk.recover(relay, limit).map(|()| true)
+    walk.recover(relay, limit)?;
+    Ok(true)
 }
 
+/// Runs `clean` so that every row is old enough to be deleted. A scenario with retention backdates its rows by 10 min.
 pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
+    // The deletions can justify that a running resend leaves keys incomplete.
     walk.note_disturbance(&Disturbance::Cleanup);
-    walk.try_command(
-        relay,
-        &["clean", "--keep", if walk.scenario.retention { "1m" } else { "1ms" }],
-    )
+    let keep = if walk.scenario.retention { "1m" } else { "1ms" };
+    walk.try_command(relay, &["clean", "--keep", keep])
 }
 
+/// Starts a resend for the key of the newest event that has a row.
 pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(event) = walk.events.iter().rfind(|event| event.has_row()) else { return Ok(false) };
     let key = event.key.clone();
@@ -48,12 +54,14 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.relays.len() == MAX_RELAYS {
         return Ok(false);
     }
+
     walk.end_all_faults()?;
     pause(walk.rng.random_range(0..800));
     if walk.rng.random_bool(0.7) {
         walk.stop(relay);
     }
-    // Skips must be recorded before `drop` deletes them.
+
+    // The check records which events were skipped, before `drop` deletes that information.
     walk.check()?;
     let still_scheduled = walk.still_scheduled()?;
     let limit = walk.command_limit();
@@ -65,22 +73,29 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     if output.code != Some(0) {
         return Ok(true);
     }
+
     walk.stop(relay);
-    walk.consume(true)?;
-    let mut owed = walk.pending();
-    owed.retain(|it| it.0 == relay);
+    walk.read_all_deliveries()?;
+    let mut undelivered = walk.pending();
+    undelivered.retain(|&(owner, _)| owner == relay);
     // `drop` keeps the schedule table, so those events wait there for the next relay.
-    let waiting = owed.extract_if(.., |(_, number)| still_scheduled.contains(number)).count();
+    let waiting =
+        undelivered.extract_if(.., |(_, number)| still_scheduled.contains(number)).count();
     walk.totals.add("exempt from the check of `drop`", "still in the schedule table", waiting);
     if output.text.contains("another client created it") && drop_adopted_slot(walk, relay)? {
-        walk.totals.add("exempt from the check of `drop`", "still in an adopted slot", owed.len());
-        owed.clear();
+        walk.totals.add(
+            "exempt from the check of `drop`",
+            "still in an adopted slot",
+            undelivered.len(),
+        );
+        undelivered.clear();
     }
-    walk.reject("lost: `drop` discarded events without --force", &owed)?;
+    walk.reject("lost: `drop` discarded events without --force", &undelivered)?;
+
     // An instance that was still running may have recreated its slot.
     walk.cli(relay, &["drop", "--force"], UNINTERRUPTED)?;
     walk.relays[relay].dropped = true;
-    Ok(!walk.live_relays().is_empty() || second_relay(walk, relay)?)
+    if walk.live_relays().is_empty() { second_relay(walk, relay) } else { Ok(true) }
 }
 
 /// Removes a slot that `drop` has kept, and returns whether it still held events.

@@ -1,4 +1,7 @@
-//! Sinks that are slow or partly failing rather than down.
+//! Defines chaos actions that make a sink slow or partly failing for a few steps.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use std::time::Duration;
 
@@ -10,14 +13,16 @@ use crate::faults::Fault;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 
+/// Adds latency to the proxy in front of the relay's sink. That proxy's link has the same index as the sink.
 pub fn slow_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
     let link = walk.relays[relay].sink;
-    let delay = walk.rng.random_range(50..400);
-    walk.link(link).slow_down(Duration::from_millis(delay));
+    let delay_ms = walk.rng.random_range(50..400);
+    walk.link(link).slow_down(Duration::from_millis(delay_ms));
     walk.hold(Fault::Stalled { link });
     Ok(true)
 }
 
+/// Makes the relay's webhook, if it has one, accept only five requests per second.
 pub fn throttle(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let Some(server) = walk.destinations[sink].webhook_server() else { return Ok(false) };
@@ -25,21 +30,24 @@ pub fn throttle(walk: &mut Walk, relay: usize) -> Result<bool> {
     load(walk, sink)
 }
 
-/// Half of the events or all of them fail or hang at every attempt, which blocks their keys.
+/// Makes the relay's webhook fail or hang at every attempt for about half or all of the events, which blocks their keys.
 pub fn fail_events(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
-    let every = walk.rng.random_range(1..=2);
+    let one_in = walk.rng.random_range(1..=2);
     let status = [500, 503, HANG][walk.rng.random_range(0..3)];
     let Some(server) = walk.destinations[sink].webhook_server() else { return Ok(false) };
-    server.respond_with(move |it| {
-        if it.headers["webhook-id"].as_bytes()[0] % every == 0 { status } else { 204 }
+    server.respond_with(move |request| {
+        // The ID stays the same across attempts, so the same events fail each time.
+        let first_id_byte = request.headers["webhook-id"].as_bytes()[0];
+        if first_id_byte % one_in == 0 { status } else { 204 }
     });
     load(walk, sink)
 }
 
+/// Schedules the sink's repair, and writes eight events that run into the fault.
 fn load(walk: &mut Walk, sink: usize) -> Result<bool> {
     walk.hold(Fault::Degraded { sink });
-    if let Some(table) = walk.pick_table(|_| true) {
+    if let Some(table) = walk.pick_any_table() {
         walk.write_to(Some(table), Kind::Plain, 8)?;
     }
     Ok(true)

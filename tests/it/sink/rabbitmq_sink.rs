@@ -1,4 +1,5 @@
-//! The RabbitMQ sink's face against real brokers, with a relay of a few lines behind it.
+//! Tests the RabbitMQ sink against real brokers. A `SinkDriver` takes the relay's place: it sends events in key order,
+//! retries those that the sink returns, and records the sink's reports.
 
 mod away;
 mod confirms;

@@ -1,4 +1,6 @@
-//! RabbitMQ queues that are deleted, unbound or full, beside others that are healthy.
+//! Tests the relay with RabbitMQ queues that are deleted, unbound or full, beside others that are healthy.
+//!
+//! An event's aggregate type is its routing key. The queue `billing` subscribes to `order`, and none subscribes to `view`.
 
 use serde_json::{Value, json};
 
@@ -15,87 +17,93 @@ on_rabbitmq!(
     a_full_queue_does_not_flood_a_healthy_one_with_duplicates,
 );
 
-/// `unroutable: drop` must not take the returned events for ones without a subscriber.
+/// `unroutable: drop` must not drop events that the broker returns only because a queue in `create` was deleted.
 async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVersion) {
-    let scene = Scene::new(version, "deleted").await;
-    scene.rabbit.allow_everything();
+    let fixture = Scene::new(version, "deleted").await;
+    fixture.rabbit.allow_everything();
     let create = json!({"queues": {"billing": "order"}, "queue_type": "classic"});
-    let settings = scene.settings.clone().with("sinks.tasks.rabbitmq.create", create);
+    let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.create", create);
     let mut relay = Relay::streaming(&settings).await;
-    scene.database.insert("view", "a", 0).await;
+    fixture.database.insert("view", "a", 0).await;
     relay.wait_for_log(&["NO_ROUTE", "--destination=billing --routing-key=view"]).await;
     relay.terminate().await;
 
     let _relay = Relay::streaming(&settings.with("routes", routes("drop"))).await;
-    scene.database.insert("order", "a", 1).await;
-    scene.wait_settled().await;
-    scene.rabbit.delete_queue("billing");
+    fixture.database.insert("order", "a", 1).await;
+    fixture.wait_settled().await;
+    fixture.rabbit.delete_queue("billing");
     for n in 2..=4 {
-        scene.database.insert("order", "a", n).await;
+        fixture.database.insert("order", "a", n).await;
     }
-    scene.wait_settled().await;
-    assert_eq!(scene.read("billing").await, [2, 3, 4]);
+    fixture.wait_settled().await;
+    assert_eq!(fixture.read("billing").await, [2, 3, 4]);
 }
 
 async fn events_without_a_subscriber_are_dropped_only_if_the_route_says_so(version: RabbitVersion) {
-    let scene = Scene::new(version, "unroutable").await;
-    let api = json!({"url": scene.rabbit.node().management.url(), "username": "guest", "password": "guest"});
-    let settings = scene.settings.clone().with("sinks.tasks.rabbitmq.management", api);
+    let fixture = Scene::new(version, "unroutable").await;
+    let api = json!({"url": fixture.rabbit.node().management.url(), "username": "guest", "password": "guest"});
+    let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.management", api);
     let mut relay = Relay::streaming(&settings).await;
-    scene.database.insert("view", "a", 1).await;
+    fixture.database.insert("view", "a", 1).await;
     relay.wait_for_log(&["NO_ROUTE", "`unroutable: drop`"]).await;
     check(&settings).await.fix("error", &["no queue is bound", "`view`"]);
     relay.terminate().await;
 
     let settings = settings.with("routes", routes("drop"));
     let relay = Relay::streaming(&settings).await;
-    scene.database.insert("view", "a", 2).await;
-    scene.database.insert("order", "a", 3).await;
-    scene.wait_settled().await;
-    assert_eq!(scene.read("billing").await, [3]);
+    fixture.database.insert("view", "a", 2).await;
+    fixture.database.insert("order", "a", 3).await;
+    fixture.wait_settled().await;
+    assert_eq!(fixture.read("billing").await, [3]);
     let dropped = relay.metric("pgoutbox_events_dropped_total", &[r#"by="unroutable""#]).await;
     assert_eq!(dropped, Some(2.0));
     check(&settings).await.fix("ok", &["`view`", "these events are dropped"]);
 }
 
 async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: RabbitVersion) {
-    let scene = Scene::new(version, "doubt").await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.database.insert("view", "a", 1).await;
-    scene.database.insert("view", "b", 2).await;
+    let fixture = Scene::new(version, "doubt").await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.database.insert("view", "a", 1).await;
+    fixture.database.insert("view", "b", 2).await;
     wait_until("two parked events", async || {
-        (listed(&scene.settings, &[]).len() == 2).then_some(())
+        (listed(&fixture.settings, &[]).len() == 2).then_some(())
     })
     .await;
+
+    // This skips a key's events, and returns the command's warnings.
     let skip = |key| {
-        let output = run_parked(&scene.settings, &["skip", "--key", key, "--reason", "a test"]);
+        let output = run_parked(&fixture.settings, &["skip", "--key", key, "--reason", "a test"]);
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
     assert_eq!(skip("b"), "", "this process knows that the broker returned it");
+
     relay.terminate().await;
-    let _relay = Relay::streaming(&scene.settings).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
     let warning = skip("a");
     assert!(warning.contains("1 skipped event may already have reached the broker"), "{warning}");
 }
 
 async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: RabbitVersion) {
-    let scene = Scene::new(version, "flood").await;
+    let fixture = Scene::new(version, "flood").await;
     let limits = json!({"x-max-length": 0, "x-overflow": "reject-publish"});
-    scene.rabbit.create_queue("full", QueueKind::Classic, limits);
-    scene.rabbit.bind(EXCHANGE, "full", "order");
-    let relay = Relay::streaming(&scene.settings).await;
+    fixture.rabbit.create_queue("full", QueueKind::Classic, limits);
+    fixture.rabbit.bind(EXCHANGE, "full", "order");
+
+    let relay = Relay::streaming(&fixture.settings).await;
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                   SELECT 'order', n, 'happened', jsonb_build_object('n', n) FROM generate_series(1, 100) n";
-    scene.database.sql().run(insert).await;
+    fixture.database.sql().run(insert).await;
     wait_until("five rejections of each event", async || {
         let nacks = relay.metric("pgoutbox_events_failed_total", &[r#"reason="nack""#]).await;
         (nacks >= Some(500.0)).then_some(())
     })
     .await;
-    scene.rabbit.delete_queue("full");
-    scene.wait_settled().await;
-    let mut received = scene.read("billing").await;
+
+    fixture.rabbit.delete_queue("full");
+    fixture.wait_settled().await;
+    let mut received = fixture.read("billing").await;
+    // If every attempt had also reached the healthy queue, it would have at least 600 messages.
     assert!(received.len() < 350, "{} messages", received.len());
     received.sort_unstable();
     received.dedup();
@@ -106,7 +114,7 @@ fn routes(unroutable: &str) -> Value {
     json!([{"exchange": EXCHANGE, "routing_key": "${aggregate_type}", "unroutable": unroutable}])
 }
 
-/// A topic exchange, and the queue `billing` for orders.
+/// Holds an outbox, a topic exchange, and the queue `billing` for orders.
 struct Scene {
     settings: Settings,
     database: Database,
@@ -114,10 +122,10 @@ struct Scene {
 }
 
 impl Scene {
-    async fn new(version: RabbitVersion, hint: &str) -> Self {
-        let database = Database::create(version.postgres(), hint).await;
+    async fn new(version: RabbitVersion, name_hint: &str) -> Self {
+        let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;
-        let rabbit = Rabbit::create(version, hint);
+        let rabbit = Rabbit::create(version, name_hint);
         rabbit.create_exchange(EXCHANGE, "topic", json!({}));
         rabbit.create_queue("billing", QueueKind::Classic, json!({}));
         rabbit.bind(EXCHANGE, "billing", "order");
@@ -131,7 +139,7 @@ impl Scene {
         self.database.wait_parked([]).await;
     }
 
-    /// The numbers of the events in a queue, with duplicates.
+    /// Returns the numbers of the events in a queue, including duplicates.
     async fn read(&self, queue: &str) -> Vec<u64> {
         let mut reader = RabbitReader::new(&self.rabbit, &[queue]).await;
         let number = |text| serde_json::from_str::<Value>(text).unwrap()["n"].as_u64().unwrap();

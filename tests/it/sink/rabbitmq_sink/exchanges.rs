@@ -1,4 +1,8 @@
-//! Exchanges that take nothing, beside others that do.
+//! Tests that a missing (404) or forbidden (403) exchange holds back only its own events.
+//!
+//! A `SinkDriver` takes the relay's place, and retries the events that the sink returns. A publish to such an exchange
+//! closes the sink's channel, which the driver counts in `resets`. Later attempts, which some assertions call trials,
+//! must not close that channel again.
 
 use pgoutbox::internals::failure::Class;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -26,48 +30,52 @@ async fn a14_a_named_exchange_that_is_missing_is_found_by_a_trial(version: Rabbi
     assert_eq!((failure.class(), failure.peer_code()), (Class::Fixable, Some("404")));
     assert!(failure.to_string().contains("`invoices`"), "{failure}");
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("declare exchange")));
-    let relay = setup::with(&config, &[EXCHANGE, "", "amq.topic"]).await.expect("all are there");
-    relay.stop().await;
+    let driver = setup::with(&config, &[EXCHANGE, "", "amq.topic"]).await.expect("all are there");
+    driver.stop().await;
 }
 
 async fn a16_a_missing_exchange_holds_back_its_own_events_alone(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "missing");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = setup::start(rabbit.relay_url()).await;
-    relay.push((0..2000).map(|number| to(exchange(number), number)));
-    relay.run_until("the others flow", |relay| relay.acked.len() >= 1800).await;
-    // Once, unless the broker is slow to say which exchange it was.
-    let resets = relay.resets;
+    let mut driver = setup::start(rabbit.relay_url()).await;
+    driver.push((0..2000).map(|number| to(exchange(number), number)));
+    driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
+    // The channel closes once, unless the broker is slow to report which exchange is missing.
+    let resets = driver.resets;
     assert!(resets < 10, "200 events have closed the channel {resets} times");
     assert!(
-        relay.returns("404") > 0 && relay.returned.iter().all(|returned| returned.id % 10 == 3)
+        driver.returns("404") > 0 && driver.returned.iter().all(|returned| returned.id % 10 == 3)
     );
-    assert_eq!(relay.returned[0].failure.class(), Class::Fixable);
-    relay.push((2000..4000).map(|number| to(EXCHANGE, number)));
-    relay.run_until("later ones flow", |relay| relay.acked.len() >= 3800).await;
+    assert_eq!(driver.returned[0].failure.class(), Class::Fixable);
+
+    driver.push((2000..4000).map(|number| to(EXCHANGE, number)));
+    driver.run_until("later ones flow", |driver| driver.acked.len() >= 3800).await;
+
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
-    relay.run_to_end().await;
-    assert_eq!(relay.resets, resets, "trials harm nobody");
+    driver.run_to_end().await;
+    assert_eq!(driver.resets, resets, "trials harm nobody");
     let mut reader = RabbitReader::new(&rabbit, &["payment"]).await;
     assert_eq!(reader.read_to_end().await.len(), 200);
-    relay.stop().await;
+    driver.stop().await;
 }
 
 async fn a16_an_exchange_deleted_under_way_is_told_and_flows_again(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "deleted");
     rabbit.create_layout(QueueKind::Classic);
-    let mut relay = setup::start(rabbit.relay_url()).await;
-    relay.push((0..100).map(|number| to(EXCHANGE, number)));
-    relay.run_to_end().await;
+    let mut driver = setup::start(rabbit.relay_url()).await;
+    driver.push((0..100).map(|number| to(EXCHANGE, number)));
+    driver.run_to_end().await;
+
     rabbit.delete_exchange(EXCHANGE);
-    relay.push((100..200).map(|number| to(EXCHANGE, number)));
-    relay.run_until("it is told", |relay| relay.returns("404") > 0).await;
+    driver.push((100..200).map(|number| to(EXCHANGE, number)));
+    driver.run_until("it is told", |driver| driver.returns("404") > 0).await;
+
     rabbit.create_layout(QueueKind::Classic);
-    relay.run_to_end().await;
+    driver.run_to_end().await;
     let mut reader = RabbitReader::new(&rabbit, &["order"]).await;
     assert_eq!(reader.read_to_end().await.len(), 200);
-    relay.stop().await;
+    driver.stop().await;
 }
 
 async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone(
@@ -78,72 +86,76 @@ async fn a14_an_exchange_that_may_not_be_written_holds_back_its_own_events_alone
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
     rabbit.allow_writing("^events$");
-    let mut relay = setup::start(rabbit.relay_url()).await;
-    relay.push((0..2000).map(|number| to(exchange(number), number)));
-    relay.run_until("the others flow", |relay| relay.acked.len() >= 1800).await;
-    relay.run_until("it is told", |relay| relay.returns("403") > 0).await;
-    assert!(relay.resets <= 1, "the channel is closed once: {}", relay.resets);
-    let refused = relay.returned.iter().find(|returned| returned.code == "403").expect("one");
+
+    let mut driver = setup::start(rabbit.relay_url()).await;
+    driver.push((0..2000).map(|number| to(exchange(number), number)));
+    driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
+    driver.run_until("it is told", |driver| driver.returns("403") > 0).await;
+    assert!(driver.resets <= 1, "the channel is closed once: {}", driver.resets);
+    let refused = driver.returned.iter().find(|returned| returned.code == "403").expect("one");
     assert_eq!((refused.id % 10, refused.failure.class()), (3, Class::Fixable));
+
     rabbit.allow_writing(".*");
-    relay.run_to_end().await;
-    assert_eq!(relay.resets, 1, "trials harm nobody");
-    relay.stop().await;
+    driver.run_to_end().await;
+    assert_eq!(driver.resets, 1, "trials harm nobody");
+    driver.stop().await;
 }
 
 async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "many");
     rabbit.create_layout(QueueKind::Classic);
-    let mut relay = setup::start(rabbit.relay_url()).await;
+    let mut driver = setup::start(rabbit.relay_url()).await;
     for number in 0..20 {
-        relay.push([to(&format!("missing{number}"), number), to(EXCHANGE, 100 + number)]);
-        let what = "one is returned and one acknowledged";
-        relay
-            .run_until(what, |relay| {
-                relay.acked.len() as u64 > number
-                    && relay
-                        .returned
-                        .iter()
-                        .any(|it| it.failure.to_string().contains(&format!("`missing{number}`")))
+        driver.push([to(&format!("missing{number}"), number), to(EXCHANGE, 100 + number)]);
+        let quoted_exchange = format!("`missing{number}`");
+        driver
+            .run_until("one is returned and one acknowledged", |driver| {
+                let is_acked = driver.acked.len() as u64 > number;
+                let mut failures =
+                    driver.returned.iter().map(|returned| returned.failure.to_string());
+                is_acked && failures.any(|failure| failure.contains(&quoted_exchange))
             })
             .await;
     }
-    assert_eq!(relay.resets, 1);
-    relay.stop().await;
+    assert_eq!(driver.resets, 1);
+    driver.stop().await;
 }
 
 async fn the_fix_for_a_refused_exchange_fits_the_cause(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "causes");
     let management = &rabbit.node().management;
+    // The virtual host and its user have the same name.
     let name = rabbit.name();
     management.put(&["exchanges", name, "internal"], &json!({"type": "topic", "internal": true}));
     rabbit.create_exchange("restricted", "topic", json!({}));
     let topics = json!({"exchange": "restricted", "write": "^other$", "read": ""});
     management.put(&["topic-permissions", name, name], &topics);
+
     for (exchange, fix) in [("internal", "not internal"), ("restricted", "set_topic_permissions")] {
-        let mut relay = setup::start(rabbit.relay_url()).await;
-        relay.push([to(exchange, 0)]);
-        relay.run_until("it is refused", |relay| relay.returns("403") > 0).await;
-        let failure = &relay.returned[0].failure;
+        let mut driver = setup::start(rabbit.relay_url()).await;
+        driver.push([to(exchange, 0)]);
+        driver.run_until("it is refused", |driver| driver.returns("403") > 0).await;
+        let failure = &driver.returned[0].failure;
         assert!(failure.known_fix().is_some_and(|it| it.contains(fix)), "{failure:?}");
-        relay.stop().await;
+        driver.stop().await;
     }
 }
 
-/// Whoever has mended something gets an answer that is not an old one.
+/// After an operator has created the exchange, the sink must not repeat its cached failure until the backoff ends.
 async fn a_missing_exchange_is_tried_at_once_when_somebody_asks(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "mended");
     rabbit.create_layout(QueueKind::Classic);
-    let mut relay = setup::start(rabbit.relay_url()).await;
-    relay.push([to("invoices", 0)]);
-    relay.run_until("pauses have grown", |relay| relay.returns("404") >= 30).await;
+    let mut driver = setup::start(rabbit.relay_url()).await;
+    driver.push([to("invoices", 0)]);
+    driver.run_until("pauses have grown", |driver| driver.returns("404") >= 30).await;
+
     rabbit.create_exchange("invoices", "fanout", json!({}));
     rabbit.bind("invoices", "payment", "");
-    relay.hurry();
-    relay.push([to("invoices", 1)]);
-    relay.run_to_end().await;
-    assert!(relay.returned.iter().all(|returned| returned.id == 0), "{:?}", relay.returned);
-    relay.stop().await;
+    driver.hurry();
+    driver.push([to("invoices", 1)]);
+    driver.run_to_end().await;
+    assert!(driver.returned.iter().all(|returned| returned.id == 0), "{:?}", driver.returned);
+    driver.stop().await;
 }
 
 async fn an_unroutable_message_with_an_alternate_exchange_is_taken(version: RabbitVersion) {
@@ -152,20 +164,21 @@ async fn an_unroutable_message_with_an_alternate_exchange_is_taken(version: Rabb
     rabbit.create_queue("found", QueueKind::Quorum, json!({}));
     rabbit.bind("lost", "found", "");
     rabbit.create_exchange(EXCHANGE, "direct", json!({"alternate-exchange": "lost"}));
-    let mut relay = setup::start(rabbit.relay_url()).await;
-    relay.push((0..10).map(|number| to(EXCHANGE, number)));
-    relay.run_to_end().await;
-    assert!(relay.returned.is_empty());
+    let mut driver = setup::start(rabbit.relay_url()).await;
+    driver.push((0..10).map(|number| to(EXCHANGE, number)));
+    driver.run_to_end().await;
+    assert!(driver.returned.is_empty());
     let mut reader = RabbitReader::new(&rabbit, &["found"]).await;
     assert_eq!(reader.read_to_end().await.len(), 10);
-    relay.stop().await;
+    driver.stop().await;
 }
 
-/// One in ten goes to an exchange of its own.
+/// Sends the events whose number ends in 3 to `invoices`, and the others to the healthy exchange.
 fn exchange(number: u64) -> &'static str {
     if number % 10 == 3 { "invoices" } else { EXCHANGE }
 }
 
+/// Builds an event whose ID, ordering key and body are its number.
 fn to(exchange: &str, number: u64) -> RoutedEvent {
     let text = number.to_string();
     event(exchange, "order", &text, Some(number), text.clone().into_bytes())

@@ -1,4 +1,6 @@
-//! Connections that end, that are blocked, and that only seem to live.
+//! Tests the RabbitMQ sink with closed and hanging connections, and with a quorum queue that has lost its majority.
+//!
+//! A `SinkDriver` takes the relay's place. Its `resets` count how often the sink has returned all events in flight.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,15 +18,22 @@ on_rabbitmq!(
     a_queue_without_a_majority_holds_up_no_other,
 );
 
-/// The first of each number are in order, key by key, and none is missing.
-pub(super) async fn assert_all_in_order(rabbit: &Rabbit, queues: &[&str], count: u64, keys: u64) {
+/// Asserts that the queues have all the events `0..count`, and that their first deliveries are in order for each key.
+/// An event's key is its number modulo `key_count`.
+pub(super) async fn assert_all_in_order(
+    rabbit: &Rabbit,
+    queues: &[&str],
+    count: u64,
+    key_count: u64,
+) {
     let mut reader = RabbitReader::new(rabbit, queues).await;
-    let mut next: Vec<u64> = (0..keys).collect();
+    // This holds the next expected number of each key. A smaller number is a duplicate.
+    let mut next: Vec<u64> = (0..key_count).collect();
     for number in reader.read_to_end().await.iter().map(number) {
-        let next = &mut next[(number % keys) as usize];
+        let next = &mut next[(number % key_count) as usize];
         assert!(number <= *next, "{number} came before {next}");
         if number == *next {
-            *next += keys;
+            *next += key_count;
         }
     }
     assert!(next.iter().all(|next| *next >= count), "missing from {next:?}");
@@ -33,21 +42,22 @@ pub(super) async fn assert_all_in_order(rabbit: &Rabbit, queues: &[&str], count:
 async fn a07_closed_connections_lose_nothing(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "closed");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = setup::start(rabbit.relay_url()).await;
+    let mut driver = setup::start(rabbit.relay_url()).await;
     let mut pushed = 0;
     for round in 1..=3 {
-        relay.push((pushed..pushed + 2000).map(|number| numbered("order", number, number % 100)));
+        driver.push((pushed..pushed + 2000).map(|number| numbered("order", number, number % 100)));
         pushed += 2000;
-        relay.run_until("some", |relay| relay.unsettled() < 1500).await;
+        driver.run_until("some", |driver| driver.unsettled() < 1500).await;
         rabbit.close_connections();
-        relay.run_until("a reset", |relay| relay.resets >= round).await;
-        assert!(relay.is_connected());
+        driver.run_until("a reset", |driver| driver.resets >= round).await;
+        assert!(driver.is_connected());
     }
-    relay.run_to_end().await;
-    assert_eq!(relay.metrics.reconnects.get(), 3);
-    assert_eq!(relay.blocked(None), None);
+
+    driver.run_to_end().await;
+    assert_eq!(driver.metrics.reconnects.get(), 3);
+    assert_eq!(driver.blocked(None), None);
     assert_all_in_order(&rabbit, &["order"], pushed, 100).await;
-    relay.stop().await;
+    driver.stop().await;
 }
 
 async fn a_connection_that_only_seems_to_live_is_given_up(version: RabbitVersion) {
@@ -56,14 +66,15 @@ async fn a_connection_that_only_seems_to_live_is_given_up(version: RabbitVersion
     let proxy = Proxy::start(rabbit.node().port).await;
     let mut config = config(&[rabbit.relay_url_through(proxy.port()), rabbit.relay_url()]);
     config.heartbeat = Duration::from_secs(2);
-    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
-    relay.push((0..100).map(|number| numbered("order", number, number % 10)));
-    relay.run_to_end().await;
+    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    driver.push((0..100).map(|number| numbered("order", number, number % 10)));
+    driver.run_to_end().await;
+
     proxy.freeze();
-    relay.push((100..200).map(|number| numbered("order", number, number % 10)));
-    relay.run_to_end().await;
+    driver.push((100..200).map(|number| numbered("order", number, number % 10)));
+    driver.run_to_end().await;
     assert_all_in_order(&rabbit, &["order"], 200, 10).await;
-    relay.stop().await;
+    driver.stop().await;
 }
 
 async fn a_broker_that_hangs_during_the_login_is_given_up(version: RabbitVersion) {
@@ -75,7 +86,7 @@ async fn a_broker_that_hangs_during_the_login_is_given_up(version: RabbitVersion
     assert_eq!(failure.peer_code(), Some("timeout"), "{failure}");
 }
 
-/// Neither on the connection that it lost it under, nor on one that begins with it.
+/// The majority is lost while the first sink is connected, and is still missing when a second sink starts.
 async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "majority");
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
@@ -83,25 +94,27 @@ async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
         rabbit.create_queue(queue, QueueKind::Quorum, json!({}));
         rabbit.bind(EXCHANGE, queue, queue);
     }
+
     let mut config = config(&[rabbit.relay_url()]);
     config.confirm_timeout = Duration::from_secs(1);
-    // By turns, of a hundred keys each.
+    // Events alternate between the stuck queue and the healthy one, and each queue gets a hundred keys.
     let events = |numbers: Range<u64>| {
         numbers.map(|number| numbered(["stuck", "well"][number as usize % 2], number, number % 200))
     };
-    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
-    relay.push(events(0..200));
-    relay.run_to_end().await;
-    rabbit.lose_majority("stuck");
-    relay.push(events(200..400));
-    relay.run_until("the other queue's events", |relay| relay.acked.len() == 300).await;
-    drop(relay);
+    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    driver.push(events(0..200));
+    driver.run_to_end().await;
 
-    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
-    relay.push(events(200..600));
-    relay.run_until("the other queue's events", |relay| relay.acked.len() == 200).await;
+    rabbit.lose_majority("stuck");
+    driver.push(events(200..400));
+    driver.run_until("the other queue's events", |driver| driver.acked.len() == 300).await;
+    drop(driver);
+
+    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    driver.push(events(200..600));
+    driver.run_until("the other queue's events", |driver| driver.acked.len() == 200).await;
     rabbit.regain_majority("stuck");
-    relay.run_to_end().await;
+    driver.run_to_end().await;
     assert_all_in_order(&rabbit, &["stuck", "well"], 600, 200).await;
-    relay.stop().await;
+    driver.stop().await;
 }

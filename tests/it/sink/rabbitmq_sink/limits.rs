@@ -1,4 +1,7 @@
-//! What a broker would close the channel for is told before, and takes nobody along.
+//! Tests that an event above one of RabbitMQ's size limits is reported as poison, without affecting other events.
+//!
+//! The broker would close the channel for such an event, so the sink rejects it beforehand if it knows the limit.
+//! A `SinkDriver` takes the relay's place, and counts the closed channels in `resets`.
 
 use std::sync::Arc;
 
@@ -11,6 +14,10 @@ use super::setup::{self, config, event};
 use crate::support::{EXCHANGE, PrivateRabbit, QueueKind, Rabbit, RabbitVersion};
 
 const MIB: usize = 1024 * 1024;
+/// The broker's default `frame_max`. A message's properties and headers must fit into one frame.
+const MAX_FRAME_BYTES: usize = 131_072;
+/// AMQP's limit for names, routing keys and message IDs.
+const MAX_SHORT_STRING_BYTES: usize = 255;
 
 on_rabbitmq!(
     the_largest_that_fits_arrives,
@@ -35,23 +42,25 @@ fn largest_body(version: RabbitVersion) -> usize {
 async fn what_no_broker_takes_is_poison_and_takes_nobody_along(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "limits");
     rabbit.create_layout(QueueKind::Quorum);
-    let mut relay = setup::start(rabbit.relay_url()).await;
-    let long = "x".repeat(256);
+    let mut driver = setup::start(rabbit.relay_url()).await;
+    let long = "x".repeat(MAX_SHORT_STRING_BYTES + 1);
     let body = vec![b'x'; largest_body(version) + 1];
-    relay.push([
+    // Each event between the first and the last exceeds one limit. The expected messages below name them in order.
+    driver.push([
         numbered("order", 0, 0),
         event(EXCHANGE, &long, "1", None, b"1".to_vec()),
         event(&long, "order", "2", None, b"2".to_vec()),
         event(EXCHANGE, "order", &long, None, b"3".to_vec()),
         with_header(4, &long, b"4".to_vec()),
-        with_header(5, "big", vec![b'x'; 131_072]),
+        with_header(5, "big", vec![b'x'; MAX_FRAME_BYTES]),
         event(EXCHANGE, "order", "6", None, body),
         numbered("order", 7, 7),
     ]);
-    relay.run_to_end().await;
-    let poison: Vec<u64> = relay.poison.iter().map(|(id, _)| *id).collect();
-    assert_eq!((poison, relay.acked.len(), relay.resets), (vec![1, 2, 3, 4, 5, 6], 2, 0));
-    for ((id, failure), word) in relay.poison.iter().zip([
+    driver.run_to_end().await;
+
+    let poison: Vec<u64> = driver.poison.iter().map(|(id, _)| *id).collect();
+    assert_eq!((poison, driver.acked.len(), driver.resets), (vec![1, 2, 3, 4, 5, 6], 2, 0));
+    for ((id, failure), word) in driver.poison.iter().zip([
         "routing key",
         "exchange",
         "its id has 256",
@@ -62,31 +71,38 @@ async fn what_no_broker_takes_is_poison_and_takes_nobody_along(version: RabbitVe
         assert_eq!(failure.class(), Class::Poison);
         assert!(failure.to_string().contains(word), "{id}: {failure}");
     }
-    relay.stop().await;
+    driver.stop().await;
 }
 
 async fn the_largest_that_fits_arrives(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "largest");
     rabbit.create_layout(QueueKind::Classic);
-    let mut relay = setup::start(rabbit.relay_url()).await;
-    let longest = "x".repeat(255);
-    // The bound itself, from below: an event of 16 MiB is what the source reads at most by default.
-    let mut id = event("", "order", &longest, None, vec![b'x'; 16 * MIB]);
-    id.headers.values.clear();
-    // Frame 131,072 = 8 + header 14 + properties: id 2, content type 11, app id 9, mode and time 9,
-    // the table's length 4, the name 1 + 255, the type 1, the value's length 4.
-    let rest = 8 + 14 + 2 + 11 + 9 + 9 + 4 + 256 + 1 + 4;
-    relay.push([id, with_header(1, &longest, vec![b'x'; 131_072 - rest])]);
-    relay.run_to_end().await;
-    assert_eq!((relay.acked.len(), relay.resets), (2, 0), "{:?}", relay.poison);
-    relay.push([with_header(2, &longest, vec![b'x'; 131_072 - rest + 1])]);
-    relay.run_to_end().await;
-    assert_eq!((relay.acked.len(), relay.poison.len()), (2, 1));
-    relay.stop().await;
+    let mut driver = setup::start(rabbit.relay_url()).await;
+    let longest = "x".repeat(MAX_SHORT_STRING_BYTES);
+    // This event has the longest ID, and the largest body that the source reads by default.
+    let mut largest_event = event("", "order", &longest, None, vec![b'x'; 16 * MIB]);
+    largest_event.headers.values.clear();
+
+    // The framing takes 8 bytes, and the content header 14.
+    let frame_overhead = 8 + 14;
+    // The properties are the message ID, the content type, the app ID, and the delivery mode with the timestamp.
+    let property_bytes = 2 + 11 + 9 + 9;
+    // The header table has its length, the name with a length byte, the value's type and the value's length.
+    let table_overhead = 4 + 256 + 1 + 4;
+    let max_value_bytes = MAX_FRAME_BYTES - frame_overhead - property_bytes - table_overhead;
+
+    driver.push([largest_event, with_header(1, &longest, vec![b'x'; max_value_bytes])]);
+    driver.run_to_end().await;
+    assert_eq!((driver.acked.len(), driver.resets), (2, 0), "{:?}", driver.poison);
+
+    driver.push([with_header(2, &longest, vec![b'x'; max_value_bytes + 1])]);
+    driver.run_to_end().await;
+    assert_eq!((driver.acked.len(), driver.poison.len()), (2, 1));
+    driver.stop().await;
 }
 
-/// A broker that takes less than its version does by default, and nobody told the relay. Each message
-/// that is suspected is tried on a channel of its own, and a connection has few.
+/// The broker's limit is below its version's default, and the sink does not know that. The sink retries each suspected
+/// message on a channel of its own, which must work although the connection has fewer channels than suspects.
 async fn a_message_that_the_broker_refuses_is_found_among_its_neighbours(version: RabbitVersion) {
     let node =
         PrivateRabbit::start(version, &[("max_message_size", "10000"), ("channel_max", "30")])
@@ -94,22 +110,25 @@ async fn a_message_that_the_broker_refuses_is_found_among_its_neighbours(version
     let rabbit = Rabbit::create_on(node.node(), "size");
     rabbit.create_layout(QueueKind::Quorum);
     let mut config = config(&[rabbit.relay_url()]);
-    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
+    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
     let large = |number: u64| {
         event(EXCHANGE, "order", &number.to_string(), Some(number), vec![b'x'; 10_001])
     };
-    relay.push((0..50).map(|number| numbered("order", number, number)));
-    relay.push([large(50)]);
-    relay.push((51..100).map(|number| numbered("order", number, number)));
-    relay.run_to_end().await;
-    assert_eq!(relay.acked.len(), 99, "{:?}", relay.poison);
-    let [(50, failure)] = relay.poison.as_slice() else { panic!("{:?}", relay.poison) };
+
+    driver.push((0..50).map(|number| numbered("order", number, number)));
+    driver.push([large(50)]);
+    driver.push((51..100).map(|number| numbered("order", number, number)));
+    driver.run_to_end().await;
+    assert_eq!(driver.acked.len(), 99, "{:?}", driver.poison);
+    let [(50, failure)] = driver.poison.as_slice() else { panic!("{:?}", driver.poison) };
     assert_eq!((failure.class(), failure.peer_code()), (Class::Poison, Some("406")));
-    relay.stop().await;
+    driver.stop().await;
+
+    // With the limit in its configuration, the sink rejects the event itself.
     config.max_message_size = Some(10_000);
-    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
-    relay.push([large(0), numbered("order", 1, 1)]);
-    relay.run_to_end().await;
-    assert_eq!((relay.acked.len(), relay.poison.len(), relay.resets), (1, 1, 0));
-    relay.stop().await;
+    let mut driver = setup::with(&config, &[]).await.expect("the sink starts");
+    driver.push([large(0), numbered("order", 1, 1)]);
+    driver.run_to_end().await;
+    assert_eq!((driver.acked.len(), driver.poison.len(), driver.resets), (1, 1, 0));
+    driver.stop().await;
 }

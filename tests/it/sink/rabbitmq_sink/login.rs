@@ -1,4 +1,4 @@
-//! Coming in: hosts in turn, and who is not let in.
+//! Tests how the RabbitMQ sink chooses a host and authenticates, and how it explains a failed login.
 
 use std::fs;
 
@@ -17,6 +17,7 @@ on_rabbitmq!(
     a_new_password_in_its_file_is_used_by_the_next_connection,
 );
 
+/// Starts a sink that must fail. Returns the failure's class, its error code (or `""`) and the failure itself.
 async fn refusal(config: &RabbitMqConfig) -> (Class, String, Failure) {
     let failure = setup::with(config, &[]).await.err().expect("must fail");
     let code = failure.peer_code().unwrap_or("").to_owned();
@@ -26,21 +27,27 @@ async fn refusal(config: &RabbitMqConfig) -> (Class, String, Failure) {
 async fn a_refused_login_stops_the_start(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "login");
     let node = rabbit.node();
-    let wrong = config(&[node.url(rabbit.name(), "wrong", rabbit.name())]);
-    let (class, code, failure) = refusal(&wrong).await;
+    let wrong_password = config(&[node.url(rabbit.name(), "wrong", rabbit.name())]);
+    let (class, code, failure) = refusal(&wrong_password).await;
     assert_eq!((class, code.as_str()), (Class::Fixable, "403"), "{failure}");
     assert!(!failure.to_string().contains("wrong"));
-    let nowhere = config(&[node.url("guest", "guest", "nowhere")]);
-    let (class, code, failure) = refusal(&nowhere).await;
+
+    let unknown_vhost = config(&[node.url("guest", "guest", "nowhere")]);
+    let (class, code, failure) = refusal(&unknown_vhost).await;
     assert_eq!((class, code.as_str()), (Class::Fixable, "530"), "{failure}");
     assert!(failure.to_string().contains("nowhere"));
+
+    // Nothing listens on port 1.
     let (class, code, failure) = refusal(&config(&["amqp://127.0.0.1:1".to_owned()])).await;
     assert_eq!((class, code.as_str()), (Class::Transient, "connection"), "{failure}");
+
+    // For the management port, the fix suggests the usual AMQP port.
     let management = format!("amqp://127.0.0.1:{}", node.management.port());
     let (_, _, failure) = refusal(&config(&[management])).await;
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("5672")), "{failure:?}");
-    let plain = config(&[format!("amqps://localhost:{}", node.port)]);
-    let (class, _, failure) = refusal(&plain).await;
+
+    let tls_to_plaintext_port = config(&[format!("amqps://localhost:{}", node.port)]);
+    let (class, _, failure) = refusal(&tls_to_plaintext_port).await;
     assert_eq!(class, Class::Fixable, "{failure}");
 }
 
@@ -51,14 +58,15 @@ async fn hosts_are_tried_in_turn(version: RabbitVersion) {
     let second = Proxy::start(rabbit.node().port).await;
     first.cut();
     let urls = [&first, &second].map(|proxy| rabbit.relay_url_through(proxy.port()));
-    let mut relay = setup::with(&config(&urls), &[]).await.expect("the second answers");
-    relay.push((0..10).map(|number| numbered("order", number, number)));
-    relay.run_to_end().await;
+    let mut driver = setup::with(&config(&urls), &[]).await.expect("the second answers");
+    driver.push((0..10).map(|number| numbered("order", number, number)));
+    driver.run_to_end().await;
+
     first.resume();
     second.cut();
-    relay.push((10..20).map(|number| numbered("order", number, number)));
-    relay.run_to_end().await;
-    relay.stop().await;
+    driver.push((10..20).map(|number| numbered("order", number, number)));
+    driver.run_to_end().await;
+    driver.stop().await;
 }
 
 async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: RabbitVersion) {
@@ -72,15 +80,17 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
     rotate("first");
     let mut config = config(&[rabbit.relay_url()]);
     config.password = Some(PasswordSource::File(file.path().to_owned()));
-    let mut relay = setup::with(&config, &[]).await.expect("the file has the password");
+    let mut driver = setup::with(&config, &[]).await.expect("the file has the password");
+
     rotate("second");
-    relay.push((0..10).map(|number| numbered("order", number, number)));
-    relay.run_to_end().await;
-    assert_eq!(relay.resets, 0, "the connection stays");
+    driver.push((0..10).map(|number| numbered("order", number, number)));
+    driver.run_to_end().await;
+    assert_eq!(driver.resets, 0, "the connection stays");
+
     rabbit.close_connections();
-    relay.push((10..20).map(|number| numbered("order", number, number)));
-    relay.run_to_end().await;
-    relay.stop().await;
+    driver.push((10..20).map(|number| numbered("order", number, number)));
+    driver.run_to_end().await;
+    driver.stop().await;
 }
 
 async fn amqps_takes_a_private_authority_and_a_client_certificate(version: RabbitVersion) {
@@ -92,18 +102,23 @@ async fn amqps_takes_a_private_authority_and_a_client_certificate(version: Rabbi
     let url = format!("amqps://localhost:{}/{}", node.node().tls_port, rabbit.name());
     let mut config = config(&[url]);
     config.sasl = Sasl::External;
+
+    // Without the CA, the broker's certificate is not trusted.
     let (_, _, failure) = refusal(&config).await;
     assert_eq!(failure.class(), Class::Fixable, "{failure}");
     assert!(failure.known_fix().is_some_and(|fix| fix.contains("ca_file")), "{failure:?}");
+
     config.tls = TlsFiles {
         ca_file: Some(certificates.authority()),
         identity: Some((certificate, key)),
         pinned: None,
     };
-    let mut relay = setup::with(&config, &[]).await.expect("the certificate is the login");
-    relay.push((0..100).map(|number| numbered("order", number, number)));
-    relay.run_to_end().await;
-    relay.stop().await;
+    let mut driver = setup::with(&config, &[]).await.expect("the certificate is the login");
+    driver.push((0..100).map(|number| numbered("order", number, number)));
+    driver.run_to_end().await;
+    driver.stop().await;
+
+    // A valid certificate of an unknown user is rejected.
     let (certificate, key) = certificates.client("somebody else");
     config.tls.identity = Some((certificate, key));
     let (class, code, failure) = refusal(&config).await;

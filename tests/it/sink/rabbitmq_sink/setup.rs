@@ -1,4 +1,6 @@
-//! Starts a RabbitMQ sink, and makes its events.
+//! Starts a RabbitMQ sink behind a [`SinkDriver`] that drops poison events, and builds events for the sink tests.
+//!
+//! In each function, `exchanges` are those that the sink knows at its start, as if routes named them literally.
 
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use pgoutbox::internals::sink::rabbitmq::{RabbitMqSink, Start};
 
 use crate::sink::driver::{Policy, SinkDriver, routed};
 
-/// A sink's settings for these servers.
+/// Returns the configuration of a sink that tries these servers in turn.
 pub(crate) fn config(urls: &[String]) -> RabbitMqConfig {
     RabbitMqConfig {
         servers: urls.iter().map(|url| AmqpUrl::parse(url).expect("a URL")).collect(),
@@ -30,25 +32,28 @@ pub(crate) async fn start(url: String) -> SinkDriver {
     with(&config(&[url]), &[]).await.expect("the sink starts")
 }
 
-/// As `check` starts a sink.
+/// Starts a sink as `pgoutbox check` does, so that a problem such as a missing exchange fails the start.
 pub(crate) async fn trial(
     config: &RabbitMqConfig,
     exchanges: &[&str],
 ) -> Result<SinkDriver, Failure> {
-    started(config, exchanges, true).await
+    let is_probe = true;
+    started(config, exchanges, is_probe).await
 }
 
+/// Starts a sink as a running relay does.
 pub(crate) async fn with(
     config: &RabbitMqConfig,
     exchanges: &[&str],
 ) -> Result<SinkDriver, Failure> {
-    started(config, exchanges, false).await
+    let is_probe = false;
+    started(config, exchanges, is_probe).await
 }
 
 async fn started(
     config: &RabbitMqConfig,
     exchanges: &[&str],
-    is_trial: bool,
+    is_probe: bool,
 ) -> Result<SinkDriver, Failure> {
     let exchanges = &Vec::from_iter(exchanges.iter().map(ToString::to_string));
     SinkDriver::new(Policy::Drop, |mailbox, metrics| {
@@ -58,7 +63,7 @@ async fn started(
             connection_name: "pgoutbox:test",
             exchanges,
             queues: &[],
-            is_trial,
+            is_trial: is_probe,
             needs_broker: true,
             mailbox,
             metrics,
