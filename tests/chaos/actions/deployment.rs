@@ -1,4 +1,9 @@
-//! Changes to the configuration and to the set of relays.
+//! Defines chaos actions that change the configuration, or the number of relays and their instances.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
+//! some from the checks of order or delivery. Without a table, it applies to all events.
 
 use rand::Rng;
 
@@ -9,9 +14,11 @@ use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    pub fn add_relay(&mut self, polls: bool, sink: usize, send: bool) -> Result {
+    /// Initializes and starts a relay for all tables. `sink` is 0 or 1, and `sends_existing` selects `init --existing send`.
+    pub fn add_relay(&mut self, polls: bool, sink: usize, sends_existing: bool) -> Result {
         // Creating a slot waits for open transactions.
         self.end_all_faults()?;
+
         let relay = self.relays.len();
         let is_sharded = self.may_shard() && self.rng.random();
         let shards = if is_sharded { self.rng.random_range(2..=MAX_SHARDS) } else { 1 };
@@ -24,17 +31,18 @@ impl Walk<'_> {
             sink,
             ..Relay::default()
         });
+
         if self.scenario.database.all_tables && shards == 1 {
             self.alter(&format!(
                 "CREATE PUBLICATION r{relay} FOR ALL TABLES WITH (publish_via_partition_root)"
             ))?;
         }
-        self.register(relay, &Vec::from_iter(0..self.tables.len()), send)?;
+        self.register(relay, &Vec::from_iter(0..self.tables.len()), sends_existing)?;
         self.write()?;
         self.supervise(relay)
     }
 
-    /// Applies a changed configuration now, or leaves it to the next restart.
+    /// Applies a changed configuration now, or leaves it to the next restart. Returns true, so that an action can end with it.
     pub fn deploy(&mut self, relay: usize) -> Result<bool> {
         match self.rng.random_range(0..7) {
             0 | 1 => self.restart(relay)?,
@@ -53,22 +61,25 @@ impl Walk<'_> {
     }
 }
 
+/// Renames the relay's sinks, whose names in the configuration include the number of renames.
 pub fn rename_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.relays[relay].sink_renames += 1;
     walk.deploy(relay)
 }
 
+/// Routes the relay's events to the other of the two sinks.
 pub fn move_route(walk: &mut Walk, relay: usize) -> Result<bool> {
-    walk.relays[relay].sink ^= 1;
+    walk.relays[relay].sink = 1 - walk.relays[relay].sink;
     walk.relays[relay].keeps_unused_sink = walk.rng.random();
     walk.deploy(relay)
 }
 
+/// Switches between WAL mode and polling. Only a switch to WAL mode requires `init`.
 pub fn switch_mode(walk: &mut Walk, relay: usize) -> Result<bool> {
     if !walk.make_pollable()? {
         return Ok(false);
     }
-    walk.relays[relay].polls ^= true;
+    walk.relays[relay].polls = !walk.relays[relay].polls;
     walk.relays[relay].has_only_polled = false;
     walk.expose(relay, None, Exposure::Gap);
     if !walk.relays[relay].polls || walk.rng.random() {
@@ -83,25 +94,28 @@ pub fn rolling_restart(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(is_running)
 }
 
-/// A relay may reject a reload, so the next settle point restarts it if the configuration changed.
+/// Gives all instances the current configuration and sends them SIGHUP.
 pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
     let config = walk.config(relay);
     let mut signalled = false;
     for instance in &mut walk.relays[relay].instances {
-        signalled |= instance.reload(&config)?;
+        if instance.reload(&config)? {
+            signalled = true;
+        }
+        // The instance may reject the reload. Forgetting its configuration makes the next settle point restart it.
         if instance.config != config {
-            instance.config.take();
+            instance.config = serde_json::Value::Null;
         }
     }
     walk.note(format!("reload r{relay}"));
     Ok(signalled)
 }
 
-/// Adds a standby instance to each shard, or kills the older of two.
+/// Toggles the standby instances. The walk starts new ones after this action; to remove them, it kills each older instance.
 pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let relay = &mut walk.relays[relay];
-    relay.has_standby ^= true;
-    let before = relay.instances.len();
+    relay.has_standby = !relay.has_standby;
+    let instances_before = relay.instances.len();
     for shard in relay.set() {
         if relay.instances_of(shard).count() > 1
             && let Some(older) = relay.instances.iter().position(|it| it.shard == shard)
@@ -109,16 +123,17 @@ pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
             relay.instances.remove(older);
         }
     }
-    Ok(relay.has_standby || relay.instances.len() < before)
+    Ok(relay.has_standby || relay.instances.len() < instances_before)
 }
 
+/// Adds an independent relay for the same tables, unless two are already live.
 pub fn second_relay(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.live_relays().len() > 1 || walk.relays.len() == MAX_RELAYS {
         return Ok(false);
     }
     let polls = walk.rng.random() && walk.make_pollable()?;
     let sink = walk.rng.random_range(0..2);
-    let send = walk.rng.random();
-    walk.add_relay(polls, sink, send)?;
+    let sends_existing = walk.rng.random();
+    walk.add_relay(polls, sink, sends_existing)?;
     Ok(true)
 }

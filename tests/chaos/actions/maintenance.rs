@@ -1,4 +1,9 @@
-//! Routine maintenance. Each action is harmless: it must need no operator and resend no history.
+//! Defines chaos actions for routine database maintenance. Each must be *harmless*: afterwards the relays need no
+//! operator, and do not redeliver most of the table.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. An *exposure* records that events may be read from a table or miss the slot, which exempts some from the
+//! checks of order or delivery. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 
 use std::thread;
 
@@ -13,17 +18,17 @@ use crate::table::{Layout, Mark, Table};
 use crate::walk::Walk;
 use crate::writer::Batch;
 
-/// The first version with `REPACK`.
+/// The first major version of PostgreSQL with `REPACK`. It is compared as text with `server_version_num`.
 const REPACK_VERSION: &str = "19";
 
 /// Repacks an outbox or the `pgoutbox` schema, online or with `VACUUM FULL`.
 pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
-    let is_state = walk.rng.random();
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
+    let repacks_state_tables = walk.rng.random();
     let is_online = walk.rng.random_bool(0.75);
     walk.harmless(table, |walk| {
         let name = &walk.tables[table].name;
-        let condition = if is_state {
+        let condition = if repacks_state_tables {
             "relnamespace = 'pgoutbox'::regnamespace".to_owned()
         } else {
             format!(
@@ -31,23 +36,28 @@ pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
                  OR oid IN (SELECT inhrelid FROM pg_inherits WHERE inhparent = '{name}'::regclass))"
             )
         };
+        // Select the ordinary tables that have a primary key, which an online repack requires.
         let tables = walk.sql.rows(&format!(
             "SELECT relnamespace::regnamespace || '.' || relname FROM pg_class \
              WHERE relkind = 'r' AND {condition} \
              AND oid IN (SELECT indrelid FROM pg_index WHERE indisprimary)"
         ))?;
         let tables = tables.concat();
+
         if is_online && walk.server.cluster.version == Version::Oldest {
             return pg_repack(walk, &tables);
         }
-        let version = walk.sql.rows("SHOW server_version_num")?.concat().concat();
+
+        let version = walk.sql.value("SHOW server_version_num")?;
         let is_online = is_online && *version >= *REPACK_VERSION;
         let command = if is_online { "REPACK (CONCURRENTLY)" } else { "VACUUM FULL" };
-        let mut any = false;
+        let mut has_repacked = false;
         for name in tables {
-            any |= walk.alter(&format!("{command} {name}"))?;
+            if walk.alter(&format!("{command} {name}"))? {
+                has_repacked = true;
+            }
         }
-        Ok(any)
+        Ok(has_repacked)
     })
 }
 
@@ -59,17 +69,19 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
     command.args(["-p", &walk.server.port.to_string()]);
     command.args(tables.iter().flat_map(|name| ["-t", name]));
     walk.note(format!("pg_repack {}", tables.join(" ")));
+
     let status = Process::start(command, &walk.logs.join("pg_repack.log")).wait_for_exit(60_000);
     if !status.is_some_and(|status| status.success()) {
         return Err("pg_repack failed or waits for a relay; see pg_repack.log".into());
     }
     // The newest server does not have the extension, so `pg_upgrade` would fail.
-    walk.sql.execute("DROP EXTENSION pg_repack CASCADE").map(|()| true)
+    walk.sql.execute("DROP EXTENSION pg_repack CASCADE")?;
+    Ok(true)
 }
 
-/// A migration that queues behind an open writer, and commits while a relay waits for its lock.
+/// Rewrites a table in a migration that queues behind an open writer, and commits while a relay waits for its lock.
 pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     walk.harmless(table, |walk| {
         let writer = walk.server.connect()?;
         let migration = walk.server.connect()?;
@@ -80,6 +92,7 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
         if !writer.attempt(&format!("BEGIN; {}", batch.sql))? {
             return Ok(false);
         }
+
         let name = &walk.tables[table].name;
         let alter = format!("ALTER TABLE {name} ALTER note TYPE bigint USING note + 1");
         let rewritten = thread::scope(|scope| -> Result<bool> {
@@ -92,9 +105,10 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
             Ok(altering.join().map_err(|_| "the migration panicked")??)
         })?;
         walk.record_commit(&batch.events);
+
         if rewritten {
-            // Such a read has a snapshot that sees the writer's commit, but not the rewritten rows.
-            let now = walk.sql.rows("SELECT clock_timestamp()")?.concat().concat();
+            // Wait for a new read by a relay. Its snapshot sees the writer's commit, but not the rewritten rows.
+            let now = walk.sql.value("SELECT clock_timestamp()")?;
             await_lock_wait(&walk.sql, &format!("usename = 'relay' AND xact_start > '{now}'"))?;
             migration.execute("COMMIT")?;
             walk.note(format!("{alter} behind events {:?}", batch.events));
@@ -103,7 +117,8 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
     })
 }
 
-/// Waits about a second for a session to wait for a lock. A relay in WAL mode may never ask for one.
+/// Waits up to about a second until an SQL session that matches `condition` waits for a lock. A timeout is no error,
+/// because a relay in WAL mode may never request one.
 fn await_lock_wait(sql: &Session, condition: &str) -> Result {
     let waiting =
         format!("SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND {condition}");
@@ -123,7 +138,7 @@ pub fn scratch_copy(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.scenario.database.all_tables && has_children {
         return Ok(false);
     }
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     walk.harmless(table, |walk| {
         let name = &walk.tables[table].name;
         walk.alter(&format!("CREATE TABLE scratch AS SELECT * FROM {name}; DROP TABLE scratch"))
@@ -137,23 +152,28 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
     };
     walk.harmless(table, |walk| {
         let name = &walk.tables[table].name;
-        let key = walk.sql.rows(&format!(
+        let primary_key = walk.sql.value(&format!(
             "SELECT conname FROM pg_constraint WHERE conrelid = '{name}'::regclass AND contype = 'p'"
         ))?;
-        let mut sql = walk.tables[table].conversion_sql(&key.concat().concat());
+        let mut sql = walk.tables[table].conversion_sql(&primary_key);
+
+        // Replace the old table with the new one in each publication, and keep its row filter.
         let publications = walk.sql.rows(&format!(
             "SELECT pubname, ' WHERE (' || pg_get_expr(prqual, prrelid) || ')' \
              FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
              WHERE prrelid = '{name}'::regclass"
         ))?;
         for row in publications {
-            let alter = format!("ALTER PUBLICATION {}", row[0]);
+            let publication = &row[0];
+            let row_filter = &row[1];
+            let alter = format!("ALTER PUBLICATION {publication}");
             let old = walk.tables[table].converted();
-            sql += &format!("; {alter} DROP TABLE {old}; {alter} ADD TABLE {name}{}", row[1]);
+            sql += &format!("; {alter} DROP TABLE {old}; {alter} ADD TABLE {name}{row_filter}");
         }
         if !walk.alter(&sql)? {
             return Ok(false);
         }
+
         walk.tables[table].shape.layout = Layout::Partitioned;
         walk.tables[table].children = 1;
         for relay in walk.live_relays() {
@@ -163,15 +183,18 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
     })
 }
 
-/// Detaches a polled partition whose name matches the pattern of the tenants, and then drops it.
+/// Detaches a polled partition whose name matches the pattern of the tenants, and then drops it. The relays then see
+/// a new table, but must not redeliver its rows.
 pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     const PARTITION: &str = "tenant_detached.outbox";
     let is_polled = walk.relays.iter().all(|it| it.dropped || it.has_only_polled);
-    let suits = |it: &Table| {
-        let is_partitioned = it.shape.layout == Layout::Partitioned && it.children > 0;
-        is_polled && it.is_tenant() && is_partitioned && it.shape.mark == Mark::None
+    let suits = |table: &Table| {
+        let is_partitioned = table.shape.layout == Layout::Partitioned && table.children > 0;
+        is_polled && table.is_tenant() && is_partitioned && table.shape.mark == Mark::None
     };
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
+
+    // Give the newest partition a tenant's name.
     let name = walk.tables[table].name.clone();
     let child = walk.tables[table].child(walk.tables[table].children);
     if !walk.alter(&format!(
@@ -180,20 +203,23 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     ))? {
         return Ok(false);
     }
+
     let migration = walk.server.connect_as_application()?;
-    let mut history = Vec::new();
+    let mut deliveries_before = Vec::new();
     walk.harmless(table, |walk| {
         let rows = walk.sql.rows(&format!("SELECT event_type FROM {PARTITION}"))?;
-        history = walk.delivery_counts(rows.iter().filter_map(|row| Event::number_in(&row[0])));
+        deliveries_before =
+            walk.delivery_counts(rows.iter().filter_map(|row| Event::number_in(&row[0])));
         walk.tables[table].children -= 1;
-        migration
-            .execute(&format!("ALTER TABLE {name} DETACH PARTITION {PARTITION}"))
-            .map(|()| true)
+        migration.execute(&format!("ALTER TABLE {name} DETACH PARTITION {PARTITION}"))?;
+        Ok(true)
     })?;
+
     for relay in walk.live_relays() {
         walk.check_audit(relay)?;
     }
-    walk.consume(true)?;
-    walk.reject_mass_redelivery("detach_partition", &history)?;
-    migration.execute("DROP SCHEMA tenant_detached CASCADE").map(|()| true)
+    walk.read_all_deliveries()?;
+    walk.reject_mass_redelivery("detach_partition", &deliveries_before)?;
+    migration.execute("DROP SCHEMA tenant_detached CASCADE")?;
+    Ok(true)
 }

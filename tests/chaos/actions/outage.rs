@@ -1,4 +1,8 @@
-//! An outage of one sink while another is available, so that its events are parked.
+//! Defines the chaos action in which one sink is unavailable while another is available, so that its events are parked.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped.
 
 use rand::Rng;
 
@@ -10,40 +14,50 @@ use crate::relay::Instance;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
-/// A relay parks an unreachable sink's events without delay once its window is half full.
+/// The window of all shards together. A relay parks an unavailable sink's events immediately once its window is half full.
 const WINDOW: usize = 24;
+/// How many events are written during the outage. They fill more than half of the window.
 const EVENTS: usize = 16;
 
+/// Writes events during an outage, and checks that they arrive afterwards, most of them only once.
 pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     walk.relays[relay].keeps_unused_sink = true;
     walk.relays[relay].window = Some(WINDOW / usize::from(walk.relays[relay].shards));
     // This deploys the configuration, and leaves nothing in flight that the broker could have received.
     walk.settle()?;
+
     let sink = walk.relays[relay].sink;
     walk.begin_step(&format!("sink {sink} refuses connections"));
     RUNTIME.block_on(walk.destinations[sink].proxy.close());
     let written = park_and_skip(walk, relay, table)?;
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
+
     walk.relays[relay].window = None;
-    let once = written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
-    // The relay keeps its window until the events have arrived: a restart would discard what its Kafka client holds.
+    let one_delivery_each =
+        written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
+    // The default window is not deployed until the events have arrived: a restart would discard what the Kafka client holds.
     walk.await_delivery()?;
     walk.write_to(Some(table), Kind::Plain, 1)?;
     walk.await_delivery()?;
-    walk.consume(true)?;
-    walk.reject_mass_redelivery("sink_outage", &once).map(|()| true)
+    walk.read_all_deliveries()?;
+    walk.reject_mass_redelivery("sink_outage", &one_delivery_each)?;
+    Ok(true)
 }
 
-/// Returns the events that it wrote.
+/// Writes events, waits until most of them are parked, and usually skips one. Returns the numbers of all that it wrote.
 fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usize>> {
     let is_disconnected = |instance: &Instance| {
+        // There is nothing to wait for in a standby, or in an instance that does not answer.
         let Some(status) = instance.status().filter(|it| it["state"] != "standby") else {
             return true;
         };
-        status["sinks"].as_array().is_some_and(|all| all.iter().any(|it| it["connected"] == false))
+        status["sinks"]
+            .as_array()
+            .is_some_and(|sinks| sinks.iter().any(|sink| sink["connected"] == false))
     };
     wait_up_to(5, || Ok(walk.relays[relay].instances.iter().all(is_disconnected)))?;
+
     let mut batch = Batch::default();
     for _ in 0..EVENTS {
         walk.append(&mut batch, Some(table), Kind::Plain);
@@ -51,6 +65,7 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
     if !walk.commit(&batch)? {
         return Ok(Vec::new());
     }
+
     let mut parked = Vec::new();
     // A Kafka sink counts as unreachable after 10 to 20 s.
     wait_up_to(30, || {
@@ -60,15 +75,19 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
     })?;
     walk.note(format!("{} of events {:?} are parked", parked.len(), batch.events));
     walk.totals.add("sink outages", "events parked", parked.len());
-    if let Some(number) = walk.pick(&parked).filter(|_| walk.rng.random_bool(0.7)) {
+
+    if let Some(number) = walk.pick(&parked)
+        && walk.rng.random_bool(0.7)
+    {
         let skipped = walk.skip_event(relay, number, UNINTERRUPTED)?;
         walk.totals.add("sink outages", "events skipped", skipped.into());
+        // Reading the parked events records the skip.
         walk.parked()?;
     }
     Ok(batch.events)
 }
 
-/// The action continues either way, and the totals show how often it had an effect.
+/// Polls until `is_done` or the time is up. A timeout is no error: the action continues, and the totals show its effect.
 pub fn wait_up_to(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
     for _ in 0..seconds * 10 {
         if is_done()? {

@@ -1,38 +1,45 @@
-//! Undeliverable events, and the ways to resolve them.
+//! Defines chaos actions that write undeliverable events, and actions that resolve them.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. Each *generation* of the configuration can deliver the events that the previous one could not.
 
 use crate::Result;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Returns whether the command succeeded within `milliseconds`.
-    pub fn skip_event(&mut self, relay: usize, number: usize, milliseconds: u64) -> Result<bool> {
+    /// Runs `parked skip` for the event `number`, and returns whether the command succeeded within `timeout_ms`.
+    pub fn skip_event(&mut self, relay: usize, number: usize, timeout_ms: u64) -> Result<bool> {
         let event = &mut self.events[number];
         event.duties.entry(relay).or_default().skip_requested = true;
         let id = event.id.clone();
         let key = event.key.clone();
         let args = ["parked", "skip", "--id", &id, "--key", &key, "--reason", "chaos"];
-        Ok(self.cli(relay, &args, milliseconds)?.code == Some(0))
+        Ok(self.cli(relay, &args, timeout_ms)?.code == Some(0))
     }
 }
 
 fn write(walk: &mut Walk, kind: Kind) -> Result<bool> {
-    let table = walk.pick_table(|_| true);
+    let table = walk.pick_any_table();
     Ok(table.is_some() && walk.write_to(table, kind, 1)?)
 }
 
+/// Writes an event that no route matches.
 pub fn unrouted(walk: &mut Walk, _: usize) -> Result<bool> {
     write(walk, Kind::Unrouted(walk.generation))
 }
 
+/// Writes an event that exceeds `max_event_size`.
 pub fn oversized(walk: &mut Walk, _: usize) -> Result<bool> {
     write(walk, Kind::Oversized(walk.generation))
 }
 
+/// Writes an event that violates its JSON Schema, unless the walk uses an earlier release, which gets no schemas.
 pub fn invalid(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(walk.options.old_binary.is_none() && write(walk, Kind::Invalid(walk.generation))?)
 }
 
+/// Deploys the next generation of the configuration, which makes the parked events deliverable.
 pub fn unpark(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.events.iter().any(|event| event.is_undeliverable(walk.generation)) {
         return Ok(false);
@@ -41,21 +48,26 @@ pub fn unpark(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.deploy_all()
 }
 
-/// Skips only events that no configuration so far could deliver, so none can be in flight.
+/// Skips an event. It must be one that no configuration so far could deliver, so that it cannot be in flight.
 pub fn skip(walk: &mut Walk, relay: usize) -> Result<bool> {
     let mut candidates = walk.pending();
-    candidates.retain(|it| it.0 == relay && walk.events[it.1].is_undeliverable(walk.generation));
-    let (Some((_, number)), true) = (walk.pick(&candidates), walk.relays[relay].is_streaming())
-    else {
+    candidates.retain(|&(owner, number)| {
+        owner == relay && walk.events[number].is_undeliverable(walk.generation)
+    });
+    let candidate = walk.pick(&candidates);
+    if !walk.relays[relay].is_streaming() {
         return Ok(false);
-    };
-    // Listing flushes the events that still wait in memory.
+    }
+    let Some((_, number)) = candidate else { return Ok(false) };
+
+    // `parked list` makes the relay park the events that it still holds in memory.
     walk.try_command(relay, &["parked", "list"])?;
     let limit = walk.command_limit();
-    walk.skip_event(relay, number, limit).map(|_| true)
+    walk.skip_event(relay, number, limit)?;
+    Ok(true)
 }
 
 pub fn retry(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let has_parked = walk.parked().unwrap_or_default().keys().any(|owed| owed.0 == relay);
+    let has_parked = walk.parked().unwrap_or_default().keys().any(|&(owner, _)| owner == relay);
     Ok(has_parked && walk.try_command(relay, &["parked", "retry", "--all"])?)
 }

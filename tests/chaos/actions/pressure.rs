@@ -1,4 +1,8 @@
-//! Outages that exceed `wal_budget`, the catch-up after them, and slots that PostgreSQL invalidates.
+//! Defines chaos actions for outages that exceed `wal_budget`, the catch-up after them, and invalidated slots.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped.
 
 use rand::Rng;
 
@@ -11,16 +15,18 @@ use crate::operator::UNINTERRUPTED;
 use crate::walk::Walk;
 use crate::writer::KEYS_PER_SOURCE;
 
-/// Twice the budget.
+/// Writes 2 MiB of WAL without events, which is twice the relays' `wal_budget`, and returns its LSN.
 const OTHER_WAL: &str = "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
 
-/// Each transaction of a backlog has keys of its own. That makes about 115 keys, which are more than one load serves.
+/// Each transaction of a backlog has keys of its own. That makes about 115 keys, which are more than the relay loads
+/// from the parked table at once.
 const BACKLOG_TRANSACTIONS: usize = 32;
 const EVENTS_PER_TRANSACTION: usize = 2 * KEYS_PER_SOURCE;
 /// The rate limit of all shards together, at which the catch-up takes about 4 s.
 const CATCH_UP_EVENTS_PER_SECOND: usize = 60;
 
-/// The slot must advance without a broker. The walk then continues with the events still parked.
+/// Exceeds the WAL budget during a sink outage, and checks that the slot advances without a broker. The walk then
+/// continues while events may still be parked.
 pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.relays[relay].polls {
         return Ok(false);
@@ -28,6 +34,7 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.stop(relay);
     walk.relays[relay].has_short_waits = true;
     walk.settle()?;
+
     let sink = walk.relays[relay].sink;
     walk.begin_step(&format!("sink {sink} refuses connections under WAL pressure"));
     RUNTIME.block_on(walk.destinations[sink].proxy.close());
@@ -39,10 +46,12 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     } else if walk.rng.random() {
         invalidate_slots(walk, relay)?;
     }
+
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
     pause(walk.rng.random_range(0..2000));
     walk.relays[relay].has_short_waits = false;
-    walk.restart(relay).map(|()| true)
+    walk.restart(relay)?;
+    Ok(true)
 }
 
 /// Parks a backlog over many keys, ends the outage, and disturbs the relay while it delivers that backlog.
@@ -51,8 +60,8 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
     if !has_wal_budget {
         return Ok(false);
     }
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
-    // The rate limit follows the settle point, so that it does not slow down earlier events and resends.
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
+    // The rate limit is set after the settle point, so that it does not slow down earlier events and resends.
     walk.settle()?;
     let shards = usize::from(walk.relays[relay].shards);
     walk.relays[relay].max_rate = Some(CATCH_UP_EVENTS_PER_SECOND / shards);
@@ -67,6 +76,7 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
     let backlog = count_undelivered(walk, relay)?;
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
 
+    // Wait until 10% to 40% of the backlog has arrived.
     let target = backlog * walk.rng.random_range(60..90) / 100;
     wait_up_to(30, || Ok(count_undelivered(walk, relay)? <= target))?;
     let left = count_undelivered(walk, relay)?;
@@ -79,21 +89,23 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     walk.relays[relay].max_rate = None;
     walk.relays[relay].has_short_waits = false;
-    walk.restart(relay).map(|()| true)
+    walk.restart(relay)?;
+    Ok(true)
 }
 
 fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
     for _ in 0..BACKLOG_TRANSACTIONS {
+        // Retiring the current keys makes the next events use new ones.
         walk.retired_keys += KEYS_PER_SOURCE;
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }
-    // Parking may take a tenth of the outage's WAL, and the WAL that `release_slots` writes is too little for this backlog.
+    // The relay may spend only a tenth of the outage's WAL on parking, so this backlog needs extra WAL.
     walk.sql.execute(&format!("{OTHER_WAL}; {OTHER_WAL}"))?;
     release_slots(walk, relay)
 }
 
 fn count_undelivered(walk: &mut Walk, relay: usize) -> Result<usize> {
-    walk.consume(false)?;
+    walk.read_available_deliveries()?;
     Ok(walk.events.iter().filter(|event| event.is_pending(relay)).count())
 }
 
@@ -106,7 +118,7 @@ fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static 
         }
         1 => {
             walk.note(format!("kill r{relay}"));
-            walk.relays[relay].instances.clear();
+            walk.relays[relay].kill_instances();
             walk.supervise(relay)?;
             Ok("kill")
         }
@@ -122,21 +134,26 @@ fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static 
     }
 }
 
+/// Writes events and then more WAL than the budget. Fails unless the relay's slots advance beyond all of it.
 fn release_slots(walk: &mut Walk, relay: usize) -> Result {
-    (0..6).try_for_each(|_| walk.write().map(drop))?;
-    let end = walk.sql.rows(OTHER_WAL)?.concat().concat();
+    for _ in 0..6 {
+        walk.write()?;
+    }
+    let end = walk.sql.value(OTHER_WAL)?;
+
     let slots = walk.slots(relay).join("', '");
-    let behind = format!(
+    let lagging_slots_sql = format!(
         "SELECT 1 FROM pg_replication_slots WHERE slot_name IN ('{slots}') AND confirmed_flush_lsn < '{end}'"
     );
-    wait_up_to(120, || Ok(walk.sql.rows(&behind)?.is_empty()))?;
-    if !walk.sql.rows(&behind)?.is_empty() {
+    wait_up_to(120, || Ok(walk.sql.rows(&lagging_slots_sql)?.is_empty()))?;
+    if !walk.sql.rows(&lagging_slots_sql)?.is_empty() {
         return Err(format!(
             "stuck: r{relay} retains WAL above its budget: {}",
             walk.complaints(relay)
         )
         .into());
     }
+
     let parked = walk.parked()?.len();
     walk.totals.add("WAL pressure", "events parked", parked);
     Ok(())
@@ -151,26 +168,34 @@ fn disturb(walk: &mut Walk, relay: usize) -> Result {
     walk.supervise(relay)
 }
 
-/// Relays whose tables allow it recover by themselves, and the operator recovers the others.
+/// Makes PostgreSQL invalidate the slots through `max_slot_wal_keep_size`. A relay recovers automatically if its
+/// tables allow that. Otherwise the walk later runs `recover`.
 pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
     // A checkpoint waits for the walsender of a frozen relay.
     walk.end_all_faults()?;
-    let limit = |walk: &Walk, size: &str| {
+
+    let set_wal_limit = |walk: &Walk, size: &str| {
         walk.sql.execute(&format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{size}'"))?;
         walk.sql.execute("SELECT pg_reload_conf()")
     };
-    limit(walk, "1MB")?;
-    (0..3).try_for_each(|_| walk.write().map(drop))?;
+    set_wal_limit(walk, "1MB")?;
+    for _ in 0..3 {
+        walk.write()?;
+    }
     pause(100);
     walk.sql.execute(&format!("{OTHER_WAL}; SELECT pg_switch_wal(); {OTHER_WAL}; CHECKPOINT"))?;
-    limit(walk, "-1")?;
+    set_wal_limit(walk, "-1")?;
+
     for relay in walk.live_relays() {
         walk.record_slot_loss(relay);
     }
     walk.write()?;
     pause(walk.rng.random_range(0..1500));
+
+    // A relay records an automatic recovery as JSON in the column `polled`.
     let recovered =
         walk.sql.rows("SELECT 1 FROM pgoutbox.relay WHERE polled LIKE '%was_invalidated%'")?;
     walk.totals.add("WAL pressure", "relays that have recovered a slot", recovered.len());
-    disturb(walk, relay).map(|()| true)
+    disturb(walk, relay)?;
+    Ok(true)
 }

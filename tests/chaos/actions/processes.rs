@@ -1,4 +1,8 @@
-//! Kills, freezes and network faults.
+//! Defines chaos actions that kill or freeze processes and break network links. A *link* is the proxy between the
+//! relays and either a sink or PostgreSQL.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use rand::Rng;
 use rustix::process::Signal;
@@ -9,14 +13,17 @@ use crate::faults::{Fault, POSTGRES_LINK};
 use crate::incomplete::Disturbance;
 use crate::walk::Walk;
 
-/// Signals a random instance, and returns its index if it was running.
+/// Signals a random instance, and returns its index. Returns `None` if it is not running, or would be frozen twice.
 fn signal(walk: &mut Walk, relay: usize, signal: Signal) -> Option<usize> {
     let index = walk.pick(&Vec::from_iter(0..walk.relays[relay].instances.len()))?;
     let instance = &mut walk.relays[relay].instances[index];
-    let is_repeat = instance.frozen && signal == Signal::STOP;
-    (!is_repeat && instance.process.send(signal)).then_some(index)
+    if instance.frozen && signal == Signal::STOP {
+        return None;
+    }
+    instance.process.send(signal).then_some(index)
 }
 
+/// Kills an instance, and sometimes delays its restart for a few steps.
 pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(index) = signal(walk, relay, Signal::KILL) else { return Ok(false) };
     walk.relays[relay].instances.remove(index);
@@ -27,6 +34,7 @@ pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
+/// Suspends an instance for a few steps.
 pub fn freeze(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(index) = signal(walk, relay, Signal::STOP) else { return Ok(false) };
     let instance = &mut walk.relays[relay].instances[index];
@@ -37,6 +45,7 @@ pub fn freeze(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
+/// Stops all instances gracefully, and keeps the relay down for a few steps.
 pub fn stop(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.relays[relay].instances.is_empty() {
         return Ok(false);
@@ -47,8 +56,11 @@ pub fn stop(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
+/// Chooses the link to the relay's sink or to PostgreSQL. Returns `None` if the relay has no instance.
 fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
-    walk.relays[relay].instances.first()?;
+    if walk.relays[relay].instances.is_empty() {
+        return None;
+    }
     let link = walk.pick(&[walk.relays[relay].sink, POSTGRES_LINK])?;
     walk.note(format!(
         "link {link} ({})",
@@ -57,15 +69,18 @@ fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
     Some(link)
 }
 
+/// Resets the open connections of a link.
 pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
     walk.link(link).reset();
     if link != POSTGRES_LINK {
+        // Failed requests can justify that a running resend leaves keys incomplete.
         walk.note_disturbance(&Disturbance::SinkFailure);
     }
     Ok(true)
 }
 
+/// Stops a link from forwarding data for a few steps.
 pub fn stall(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
     walk.hold(Fault::Stalled { link });
@@ -83,5 +98,6 @@ pub fn crash_postgres(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.server.stop(Signal::QUIT);
     walk.abort_transactions();
     walk.server.start()?;
-    walk.reconnect().map(|()| true)
+    walk.reconnect()?;
+    Ok(true)
 }

@@ -1,4 +1,9 @@
-//! Rolling updates from `CHAOS_OLD_BIN`, and rollbacks to it.
+//! Defines chaos actions that upgrade from the earlier release in `CHAOS_OLD_BIN`, and roll back to it.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
+//! some from the checks of order or delivery. Without a table, it applies to all events.
 
 use rand::Rng;
 
@@ -7,31 +12,37 @@ use crate::ledger::Exposure;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Returns false if that binary runs already.
-    pub fn deploy_binary(&mut self, old: bool) -> Result<bool> {
-        if std::mem::replace(&mut self.runs_old_binary, old) == old {
+    /// Moves all relays to the old binary or to the current one. Returns false if they already run it.
+    pub fn deploy_binary(&mut self, use_old: bool) -> Result<bool> {
+        if self.runs_old_binary == use_old {
             return Ok(false);
         }
-        self.note(if old { "old binary" } else { "new binary" });
+        self.runs_old_binary = use_old;
+        self.note(if use_old { "old binary" } else { "new binary" });
         for relay in self.live_relays() {
             // Importing old state may start a backfill.
             self.expose(relay, None, Exposure::TableRead);
-            if self.rng.random_bool(0.7) { self.roll(relay) } else { self.restart(relay) }?;
+            if self.rng.random_bool(0.7) {
+                self.roll(relay)?;
+            } else {
+                self.restart(relay)?;
+            }
         }
         Ok(true)
     }
 }
 
 pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let upgraded = walk.deploy_binary(false)?;
+    let use_old = false;
+    let upgraded = walk.deploy_binary(use_old)?;
     if upgraded && walk.rng.random() {
         walk.try_command(relay, &["init"])?;
     }
     Ok(upgraded)
 }
 
-/// Settles first, because the old binary cannot repair gaps or reroute parked events.
-/// It also rejects the state of a shard.
+/// Rolls back after a settle point, because the old binary cannot repair gaps or reroute parked events. It also rejects
+/// the state of a shard, so a sharded relay makes this action impossible.
 pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
     let is_sharded = walk.relays.iter().any(|relay| !relay.dropped && relay.shards > 1);
     if walk.options.old_binary.is_none() || walk.runs_old_binary || is_sharded {
@@ -39,5 +50,6 @@ pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
     }
     walk.settle()?;
     walk.write()?;
-    walk.deploy_binary(true)
+    let use_old = true;
+    walk.deploy_binary(use_old)
 }

@@ -1,4 +1,11 @@
-//! Situations in which a relay could send an old event after the newer ones of its key.
+//! Defines chaos actions after which a relay could send an old event behind the newer ones of its key.
+//!
+//! Some of them *retire* the current keys, so that no later event hides that a key has ended on an old one.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
+//! some from the checks of order or delivery. Without a table, it applies to all events.
 
 use std::time::Duration;
 
@@ -11,9 +18,10 @@ use crate::ledger::{Exposure, Kind};
 use crate::walk::Walk;
 use crate::writer::KEYS_PER_SOURCE;
 
+/// The window during a long backfill, and therefore the most events in one of its pages.
 const PAGE: usize = 8;
 
-/// Restarts a relay in the middle of a backfill whose events are also in the slot. Their keys then fall idle.
+/// Restarts a relay in the middle of a backfill whose events are also in the slot. The table needs a reliable order column.
 pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     let table = walk.pick_table(|it| it.shape.seq && !it.has_cached_sequence);
     if table.is_none() || walk.relays[relay].polls {
@@ -22,6 +30,8 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.settle()?;
     walk.begin_step(&format!("r{relay} backfills {table:?}"));
     walk.stop(relay);
+
+    // Any change to the publication, which has the slot's name, makes the relay backfill.
     let publication = walk.pick_slot(relay);
     for owner in ["relay", "postgres"] {
         walk.alter(&format!("ALTER PUBLICATION {publication} OWNER TO {owner}"))?;
@@ -29,13 +39,15 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.expose(relay, None, Exposure::TableRead);
     walk.write_to(table, Kind::Plain, 15 * PAGE)?;
     walk.retired_keys += KEYS_PER_SOURCE;
+
+    // Slow the backfill down, and stop it after about three of its fifteen pages.
     let sink = walk.relays[relay].sink;
     walk.relays[relay].window = Some(PAGE);
     walk.link(sink).slow_down(Duration::from_millis(30));
     walk.supervise(relay)?;
     wait_up_to(20, || {
-        walk.consume(false)?;
-        Ok(walk.pending().iter().filter(|it| it.0 == relay).count() < 12 * PAGE)
+        walk.read_available_deliveries()?;
+        Ok(walk.pending().iter().filter(|&&(owner, _)| owner == relay).count() < 12 * PAGE)
     })?;
     walk.stop(relay);
     walk.link(sink).resume();
@@ -43,44 +55,50 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// A webhook rejects an event, and its dead letter waits until the webhook would accept both.
+/// Makes a webhook reject an event and fail its dead letter, which is then parked. Once the webhook accepts both again,
+/// the event must arrive only as a dead letter.
 pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
-    let table = walk.pick_table(|_| true);
+    let table = walk.pick_any_table();
     if walk.destinations[sink].webhook_server().is_none()
         || table.is_none()
         || walk.live_relays().len() > 1
     {
         return Ok(false);
     }
-    // With the dead-letter path, earlier undeliverable events would not be parked.
+
+    // Deliver the earlier undeliverable events first, or they would become dead letters. Then deploy the new path.
     walk.settle()?;
     walk.destinations[sink].route["dead_letter"] = serde_json::json!({"path": "/dead"});
     walk.settle()?;
+
+    // The next event to be written gets this number.
     let number = walk.events.len();
     let status = [404, 503][walk.rng.random_range(0..2)];
     walk.begin_step(&format!("event {number} is rejected, and its dead letter gets {status}"));
-    walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(
-        move |it| match &*it.destination {
+    walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(move |request| {
+        match &*request.destination {
             "/dead" => status,
-            _ if it.headers["eventtype"] == format!("event-{number}") => 422,
+            _ if request.headers["eventtype"] == format!("event-{number}") => 422,
             _ => 204,
-        },
-    );
+        }
+    });
     walk.write_to(table, Kind::Plain, 8)?;
     walk.events[number].duties.entry(relay).or_default().is_dead_letter = true;
     wait_up_to(60, || Ok(walk.parked()?.contains_key(&(relay, number))))?;
+
     if walk.rng.random() {
-        walk.relays[relay].instances.clear();
+        walk.relays[relay].kill_instances();
     }
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(|_| 204);
     walk.await_delivery()?;
     wait_up_to(60, || Ok(!walk.parked()?.contains_key(&(relay, number))))?;
     walk.destinations[sink].route.as_object_mut().ok_or("no route")?.remove("dead_letter");
-    walk.settle().map(|()| true)
+    walk.settle()?;
+    Ok(true)
 }
 
-/// The resend takes a few seconds, so that the next actions interrupt it.
+/// Starts a resend of all events. Its rate makes it last about 3 s, so that the next actions interrupt it.
 pub fn resend_all(walk: &mut Walk, relay: usize) -> Result<bool> {
     let rate = (walk.events.len() / 3).max(10).to_string();
     walk.try_command(relay, &["resend", "--all", "--no-wait", "--rate", &rate])
@@ -88,24 +106,30 @@ pub fn resend_all(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Cancels a resend once it has sent something, possibly after a kill or by force.
 pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let resends = |walk: &Walk| {
-        walk.events.iter().filter_map(|it| Some(it.duties.get(&relay)?.resends)).sum::<usize>()
+    let count_resent = |walk: &Walk| {
+        let obligations = walk.events.iter().filter_map(|event| event.duties.get(&relay));
+        obligations.map(|obligation| obligation.resends).sum::<usize>()
     };
-    let before = resends(walk);
+    let resent_before = count_resent(walk);
     resend_all(walk, relay)?;
-    wait_up_to(3, || walk.consume(false).map(|()| resends(walk) > before))?;
+    wait_up_to(3, || {
+        walk.read_available_deliveries()?;
+        Ok(count_resent(walk) > resent_before)
+    })?;
     if walk.rng.random() {
-        walk.relays[relay].instances.clear();
+        walk.relays[relay].kill_instances();
     }
-    // The entries of this resend can replace those of an earlier one that has just ended.
+
+    // Check the incomplete keys of an earlier resend now, because those of this one can replace them.
     walk.check_incomplete_lists()?;
     walk.relays[relay].incomplete.note(Disturbance::Cancellation);
     let command = ["resend", "--cancel", "--no-wait", "--force"];
-    let words = walk.rng.random_range(3..=4);
-    walk.try_command(relay, &command[..words])
+    // Half of the cancellations leave out `--force`.
+    let argument_count = walk.rng.random_range(3..=4);
+    walk.try_command(relay, &command[..argument_count])
 }
 
-/// A webhook rejects the resent copy of a key's newest event. The key must be reported until it is repaired.
+/// Makes a webhook reject the resend of a key's newest event. The key must be listed as incomplete until it is repaired.
 pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let table = walk.pick_table(|it| it.shape.seq);
@@ -114,18 +138,27 @@ pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     walk.settle()?;
     walk.write_to(table, Kind::Plain, 2 * PAGE)?;
-    let (number, key) =
-        walk.events.last().map(|it| (it.number, it.key.clone())).ok_or("no event")?;
+    let newest = walk.events.last().ok_or("no event")?;
+    let number = newest.number;
+    let key = newest.key.clone();
     walk.retired_keys += KEYS_PER_SOURCE;
     walk.await_delivery()?;
+
     walk.begin_step(&format!("event {number} is rejected in a resend"));
-    walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(move |it| {
-        let is_resent = it.headers.contains_key("pgoutbox-resent");
-        if is_resent && it.headers["eventtype"] == format!("event-{number}") { 422 } else { 204 }
+    walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(move |request| {
+        let is_resent = request.headers.contains_key("pgoutbox-resent");
+        if is_resent && request.headers["eventtype"] == format!("event-{number}") {
+            422
+        } else {
+            204
+        }
     });
     walk.relays[relay].incomplete.note(Disturbance::Rejection(key.clone()));
-    walk.cli(relay, &["resend", "--key", &key], 20_000)?;
+    let timeout_ms = 20_000;
+    walk.cli(relay, &["resend", "--key", &key], timeout_ms)?;
     walk.check_last_records()?;
+
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(|_| 204);
-    walk.cli(relay, &["resend", "--incomplete"], 20_000).map(|_| true)
+    walk.cli(relay, &["resend", "--incomplete"], timeout_ms)?;
+    Ok(true)
 }

@@ -1,4 +1,11 @@
-//! Scheduled events of the first table. An event is owed once it has a near `deliver_at`, and forbidden once it is cancelled.
+//! Defines chaos actions for scheduled events, which the relays move from a schedule table to the first outbox table.
+//!
+//! An event is first scheduled for the next day, and counts as uncommitted. It must be delivered once an action gives
+//! it a due time within the walk, and must never be delivered once it is cancelled.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,18 +22,23 @@ use crate::writer::Batch;
 
 pub const SCHEDULE: &str = "pgoutbox.scheduled_events";
 
+/// A failure report must name a relay, but any relay may have moved a scheduled row.
+const REPORTED_RELAY: usize = 0;
+
 impl Walk<'_> {
+    /// Returns whether the relays have a schedule table. A walk with an earlier release has none.
     pub fn has_schedule(&self) -> bool {
         self.options.old_binary.is_none()
     }
 
-    /// `alter_table` changes the type of `note` in the outbox alone.
+    /// Drops the column `note` from the schedule table, because other actions change its type only in the outbox.
+    /// A lock timeout is retried.
     pub fn prepare_schedule(&mut self) -> Result {
         while self.has_schedule() && !self.alter(&format!("ALTER TABLE {SCHEDULE} DROP note"))? {}
         Ok(())
     }
 
-    /// Makes every pending event due, for a settle point.
+    /// Makes the events that have no due time yet due in 500 ms, for a settle point.
     pub fn release_scheduled(&mut self) -> Result {
         for number in std::mem::take(&mut self.scheduled) {
             while self.events[number].due.is_none() {
@@ -36,7 +48,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// A second move of a row would violate the outbox's primary key, and leave the row here.
+    /// Waits until the schedule table is empty. This detects a row that is moved twice, because the second move would
+    /// violate the outbox's primary key and leave the row behind.
     pub fn await_empty_schedule(&mut self) -> Result {
         let began = Instant::now();
         let sql = format!("SELECT event_type, error FROM {SCHEDULE}");
@@ -51,7 +64,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The numbers of the events that no relay has moved to the outbox yet.
+    /// Returns the numbers of the events that no relay has moved to the outbox yet.
     pub fn still_scheduled(&self) -> Result<BTreeSet<usize>> {
         if !self.has_schedule() {
             return Ok(BTreeSet::new());
@@ -60,19 +73,23 @@ impl Walk<'_> {
         Ok(rows.iter().filter_map(|row| Event::number_in(&row[0])).collect())
     }
 
+    /// Tries to make an event due after a delay. From the first success, the relays must deliver it.
     fn set_due(&mut self, number: usize, milliseconds: u64) -> Result {
         let due = OffsetDateTime::now_utc() + Duration::from_millis(milliseconds);
-        if self.change_scheduled(
-            number,
-            &format!("UPDATE {SCHEDULE} SET deliver_at = now() + '{milliseconds} ms'"),
-        )? && self.events[number].due.replace(due).is_none()
-        {
+        let update = format!("UPDATE {SCHEDULE} SET deliver_at = now() + '{milliseconds} ms'");
+        if !self.change_scheduled(number, &update)? {
+            return Ok(());
+        }
+
+        let previous_due = self.events[number].due.replace(due);
+        if previous_due.is_none() {
             self.record_commit(&[number]);
         }
         Ok(())
     }
 
-    /// Returns whether the statement affected the event's row.
+    /// Runs an UPDATE or DELETE on the event's row in the schedule table, and returns whether it affected that row.
+    /// Fails if the row has left before its time.
     fn change_scheduled(&mut self, number: usize, statement: &str) -> Result<bool> {
         let sql =
             format!("{statement} WHERE aggregate_id = '{}' RETURNING 1", self.events[number].key);
@@ -83,24 +100,34 @@ impl Walk<'_> {
             }
             rows => !rows?.is_empty(),
         };
+
         let entry = format!("{statement}: {is_changed} {}", self.now());
         self.events[number].history.push(entry);
         if !is_changed && self.events[number].due.is_none_or(|due| OffsetDateTime::now_utc() < due)
         {
-            self.reject("early: a row left the schedule before its time", &[(0, number)])?;
+            self.reject(
+                "early: a row left the schedule before its time",
+                &[(REPORTED_RELAY, number)],
+            )?;
         }
         Ok(is_changed)
     }
 }
 
+/// Schedules six events, and makes three of them due within 3 s.
 pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
+    if !walk.has_schedule() {
+        return Ok(false);
+    }
+
     let mut batch = Batch::default();
-    for _ in 0..if walk.has_schedule() { 6 } else { 0 } {
+    for _ in 0..6 {
         walk.append(&mut batch, Some(0), Kind::Scheduled);
     }
     if batch.events.is_empty() || !walk.run_as_application(&batch.sql)? {
         return Ok(false);
     }
+
     walk.scheduled.extend(&batch.events);
     for &number in batch.events.iter().take(3) {
         let delay = walk.rng.random_range(0..3000);
@@ -112,19 +139,24 @@ pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
 pub fn reschedule(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(number) = walk.pick(&walk.scheduled.clone()) else { return Ok(false) };
     let delay = walk.rng.random_range(0..3000);
-    walk.set_due(number, delay).map(|()| true)
+    walk.set_due(number, delay)?;
+    Ok(true)
 }
 
-/// Makes an event due, and races with its move.
+/// Makes an event due, and then tries to delete it before a relay moves it.
 pub fn cancel(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(number) = walk.pick(&walk.scheduled.clone()) else { return Ok(false) };
     walk.set_due(number, 0)?;
     pause(walk.rng.random_range(0..200));
     let is_cancelled = walk.change_scheduled(number, &format!("DELETE FROM {SCHEDULE}"))?;
     walk.totals.add("cancellations", if is_cancelled { "in time" } else { "too late" }, 1);
+
     if is_cancelled {
         if walk.events[number].duties.values().any(|it| !it.deliveries.is_empty()) {
-            walk.reject("phantom: a delivered event could be cancelled", &[(0, number)])?;
+            walk.reject(
+                "phantom: a delivered event could be cancelled",
+                &[(REPORTED_RELAY, number)],
+            )?;
         }
         walk.scheduled.retain(|it| *it != number);
         walk.events[number].outcome = Outcome::Uncommitted;

@@ -1,4 +1,7 @@
-//! New versions of an Avro schema, and outages of its registry.
+//! Defines chaos actions that register new versions of an Avro schema, and that take its registry down.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use rand::Rng;
 use serde_json::json;
@@ -11,21 +14,23 @@ use crate::ledger::Kind;
 use crate::walk::Walk;
 
 pub const SUBJECT: &str = "evolving";
-/// A relay tries no more versions.
+/// A relay tries at most this many versions of a subject to encode an event.
 const MAX_VERSIONS: u32 = 6;
 
-/// Each version replaces the only field. Its ID is its number.
+/// Registers a version whose only field is `f<number>`. Returns its schema ID, which equals `number`.
 pub fn register_version(registry: &MockRegistry, number: u32) -> u32 {
     let field = json!({"name": format!("f{number}"), "type": "string", "default": ""});
     registry.register(SUBJECT, "AVRO", &json!({"type": "record", "name": "R", "fields": [field]}))
 }
 
-/// A rolling deployment: events of the new version and of an earlier one.
+/// Imitates a rolling deployment of the application, which writes events of a new version and of an earlier one.
 pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
-    let table = walk.pick_table(|_| true).filter(|_| walk.options.old_binary.is_none());
-    if table.is_none() {
+    let table = walk.pick_any_table();
+    if table.is_none() || walk.options.old_binary.is_some() {
         return Ok(false);
-    } else if walk.schema_versions < MAX_VERSIONS {
+    }
+
+    if walk.schema_versions < MAX_VERSIONS {
         walk.schema_versions = register_version(&walk.registry, walk.schema_versions + 1);
     }
     let newest = walk.schema_versions;
@@ -37,7 +42,7 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// The same while the registry is down. The longer outage outlasts the events' wait.
+/// Runs [`evolve`] while the registry is down. The longer outage exceeds the time for which events wait for a schema.
 pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.registry.set_down(true);
     let has_written = evolve(walk, relay)?;

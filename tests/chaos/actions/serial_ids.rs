@@ -1,10 +1,16 @@
-//! New rows that repeat the serial IDs of delivered ones.
+//! Defines chaos actions that write new rows with the serial IDs of delivered ones.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
+//! some from the checks of order or delivery. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 
 use crate::Result;
 use crate::ledger::{Exposure, Kind};
 use crate::table::{Ids, Layout, Table};
 use crate::walk::Walk;
 
+/// Truncates a table, and writes three rows whose IDs start at 1 again.
 pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|it| it.shape.ids == Ids::Serial) else { return Ok(false) };
     repeat_ids(walk, relay, table, |walk| {
@@ -19,8 +25,8 @@ pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Drops a tenant and creates another.
 pub fn replace_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
     // After a crash, the slot could repeat rows of a dropped child, which halts the relay.
-    let suits = |it: &Table| {
-        it.is_tenant() && it.shape.ids == Ids::Serial && it.shape.layout == Layout::Plain
+    let suits = |table: &Table| {
+        table.is_tenant() && table.shape.ids == Ids::Serial && table.shape.layout == Layout::Plain
     };
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
     repeat_ids(walk, relay, table, |walk| {
@@ -35,7 +41,8 @@ pub fn replace_tenant(walk: &mut Walk, relay: usize) -> Result<bool> {
     })
 }
 
-/// Drains the table and stops the relay. `refill` then writes rows, none of which `trace` may take for an earlier event.
+/// Delivers all events, stops the relay and lets `refill` write new rows. `pgoutbox trace` must then report those as
+/// not read, and not mistake them for the earlier events with their IDs.
 fn repeat_ids(
     walk: &mut Walk,
     relay: usize,
@@ -45,11 +52,13 @@ fn repeat_ids(
     walk.settle()?;
     walk.begin_step(&format!("{} t{table}", walk.action));
     walk.stop(relay);
+
     let is_refilled = refill(walk)?;
     if is_refilled {
         for number in walk.present(table)?.into_iter().take(3) {
             walk.check_unread(relay, number)?;
         }
     }
-    walk.supervise(relay).map(|()| is_refilled)
+    walk.supervise(relay)?;
+    Ok(is_refilled)
 }

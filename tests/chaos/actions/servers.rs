@@ -1,4 +1,7 @@
-//! Lost slots and replaced servers.
+//! Defines chaos actions that drop replication slots or replace the PostgreSQL server.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use rand::Rng;
 
@@ -10,35 +13,39 @@ use crate::postgres::{Cluster, Server, Version};
 use crate::walk::Walk;
 
 impl Walk<'_> {
+    /// Discards the walk's open transactions and table locks, which closes their SQL sessions.
     pub fn abort_transactions(&mut self) {
-        self.faults
-            .retain(|(_, it)| !matches!(it, Fault::Transaction { .. } | Fault::TableLock { .. }));
+        self.faults.retain(|(_, fault)| {
+            !matches!(fault, Fault::Transaction { .. } | Fault::TableLock { .. })
+        });
     }
 
-    /// Creates a slot as a failover manager would. The relay may have been faster.
+    /// Creates a slot as a failover manager would. Returns false on failure, because the relay may have created it first.
     fn create_slot(&mut self, slot: &str) -> bool {
         let sql = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
         self.alter(&sql).unwrap_or(false)
     }
 
-    /// Keeps the relays running but disconnected until the new server is complete.
+    /// Replaces the server, which loses all slots, and recreates some of them. The relays keep running, but are cut off until then.
     fn replace_server(&mut self, replace: impl FnOnce(&mut Server) -> Result) -> Result<bool> {
-        let slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
+        let previous_slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
         self.proxy.freeze();
         self.proxy.reset();
         self.abort_transactions();
         replace(&mut self.server)?;
         self.reconnect()?;
+
         for relay in self.live_relays() {
             self.record_slot_loss(relay);
         }
-        // These reuse transaction IDs that the relays saw on the old server.
+        // These writes reuse transaction IDs that the relays saw on the old server.
         for _ in 0..4 {
             self.write()?;
         }
+
         for relay in self.live_relays() {
             for slot in self.slots(relay) {
-                if self.rng.random_bool(0.4) && slots.contains(&slot) {
+                if self.rng.random_bool(0.4) && previous_slots.contains(&slot) {
                     self.create_slot(&slot);
                 }
             }
@@ -48,17 +55,19 @@ impl Walk<'_> {
     }
 }
 
+/// Terminates the slot's walsender and drops the slot. Returns whether that succeeded.
 fn lose_slot(walk: &mut Walk, relay: usize, name: &str) -> Result<bool> {
-    let slot = format!("FROM pg_replication_slots WHERE slot_name = '{name}'");
-    if walk.sql.rows(&format!("SELECT 1 {slot}"))?.is_empty() {
+    let from_slot = format!("FROM pg_replication_slots WHERE slot_name = '{name}'");
+    if walk.sql.rows(&format!("SELECT 1 {from_slot}"))?.is_empty() {
         return Ok(false);
     }
+
     if walk.rng.random() {
         walk.note("kill all instances");
-        walk.relays[relay].instances.clear();
+        walk.relays[relay].kill_instances();
     }
-    walk.sql.execute(&format!("SELECT pg_terminate_backend(active_pid, 1000) {slot}"))?;
-    // Fails if the relay has reconnected already.
+    walk.sql.execute(&format!("SELECT pg_terminate_backend(active_pid, 1000) {from_slot}"))?;
+    // This fails if the relay has reconnected already.
     let dropped =
         walk.alter(&format!("SELECT pg_drop_replication_slot('{name}')")).unwrap_or(false);
     if dropped {
@@ -73,29 +82,34 @@ pub fn drop_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     lose_slot(walk, relay, &slot)
 }
 
+/// Replaces a slot with a new one of the same name, unless the creation would wait for an open transaction.
 pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let would_wait =
-        walk.has_fault(|it| matches!(it, Fault::Transaction { .. } | Fault::TableLock { .. }));
+    let would_wait = walk
+        .has_fault(|fault| matches!(fault, Fault::Transaction { .. } | Fault::TableLock { .. }));
     let slot = walk.pick_slot(relay);
     Ok(!would_wait && lose_slot(walk, relay, &slot)? && walk.create_slot(&slot))
 }
 
+/// Promotes a standby that lacks the last few commits.
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     let standby = walk.server.standby()?;
-    // The old primary may still move a row that the standby has as pending.
+    // Stop changing the scheduled events that are due: the old primary may move a row that the standby has as pending.
     walk.scheduled.retain(|&number| walk.events[number].due.is_none());
-    let replicated = walk.events.len();
+
+    let replicated_events = walk.events.len();
     for _ in 0..walk.rng.random_range(0..8) {
         walk.write()?;
         pause(80);
     }
-    for event in walk.events[replicated..].iter_mut().filter(|it| it.outcome == Outcome::Committed)
+    for event in
+        walk.events[replicated_events..].iter_mut().filter(|it| it.outcome == Outcome::Committed)
     {
         event.outcome = Outcome::LostInFailover;
     }
     walk.replace_server(|server| server.replace(standby)?.execute("SELECT pg_promote()"))
 }
 
+/// Dumps the database, and restores it into a cluster with either a new system identifier or the walk's initial one.
 pub fn restore(walk: &mut Walk, _: usize) -> Result<bool> {
     let version = walk.server.cluster.version;
     let target = if walk.rng.random_bool(0.4) {

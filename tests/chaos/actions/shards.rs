@@ -1,4 +1,10 @@
-//! Changes to the number of shards. They exempt no event from delivery or order.
+//! Defines the chaos action that changes a relay's number of shards. It exempts no event from delivery or order.
+//!
+//! The *switch* is the moment at which `pgoutbox reshard` hands the outbox over to the new set. A reshard is cancelled
+//! by running the command again with the original count.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use rand::Rng;
 use tokio::time::Instant;
@@ -9,10 +15,13 @@ use crate::Result;
 use crate::relay::{Instance, MAX_SHARDS};
 use crate::walk::Walk;
 
-/// Visits of the operator during which relays and `reshard` may still be killed.
+/// For this many rounds of waiting, instances and the `reshard` command may still be killed.
 const UNSAFE_VISITS: u64 = 3;
+/// With this timeout, a command that is still running is killed immediately.
+const NO_WAIT_MS: u64 = 0;
 
 impl Walk<'_> {
+    /// Returns whether relays may have shards. Neither logical messages nor the old binary support them.
     pub fn may_shard(&self) -> bool {
         let is_enabled = self.options.enabled.iter().any(|action| action.group == "shards");
         is_enabled && !self.scenario.messages && !self.runs_old_binary
@@ -22,31 +31,35 @@ impl Walk<'_> {
         self.start_command(relay, &["reshard", "--to", &to.to_string()])
     }
 
-    /// Adopts the count that a halted relay reports. A cancellation may come after the switch, and
+    /// Adopts the shard count that a halted relay reports. A cancellation may come after the switch, and
     /// is then a second reshard, which needs the new set to run.
     fn follow_switch(&mut self, relay: usize) {
         let text = self.complaints(relay);
-        let count = text.split_once("is relayed by ").and_then(|it| it.1.split(' ').next());
+        let Some((_, rest)) = text.split_once("is relayed by ") else { return };
+        let count = rest.split(' ').next();
         if let Some(Ok(count)) = count.map(str::parse) {
             self.relays[relay].shards = count;
         }
     }
 
-    /// Repeats `reshard` until it succeeds, while the operator resolves what it waits for.
+    /// Repeats `reshard`, whose running process is `command`, until it succeeds. Each round also repairs the relay.
     fn await_reshard(&mut self, relay: usize, to: u16, mut command: Instance) -> Result {
         let started = Instant::now();
-        let mut visit = 0;
+        let mut round = 0;
         loop {
-            visit += 1;
+            round += 1;
             self.write()?;
-            if visit <= UNSAFE_VISITS && self.rng.random_bool(0.2) {
+            let may_kill = round <= UNSAFE_VISITS;
+            if may_kill && self.rng.random_bool(0.2) {
                 self.note("kill an instance");
                 kill(self, relay)?;
             }
-            let has_exited = command.process.wait_for_exit(500 + 200 * visit).is_some();
+
+            let wait_ms = 500 + 200 * round;
+            let has_exited = command.process.wait_for_exit(wait_ms).is_some();
             let is_stuck = started.elapsed() > self.options.timeout;
-            if has_exited || is_stuck || visit <= UNSAFE_VISITS && self.rng.random_bool(0.2) {
-                let output = self.end_command(command, "reshard", 0)?;
+            if has_exited || is_stuck || (may_kill && self.rng.random_bool(0.2)) {
+                let output = self.end_command(command, "reshard", NO_WAIT_MS)?;
                 if output.code == Some(0) {
                     return Ok(());
                 } else if is_stuck {
@@ -54,10 +67,11 @@ impl Walk<'_> {
                 }
                 command = self.start_reshard(relay, to)?;
             }
+
             self.check()?;
             self.follow_switch(relay);
             self.clear_obstacles()?;
-            self.attend(relay, visit)?;
+            self.attend(relay, round)?;
         }
     }
 
@@ -69,24 +83,31 @@ impl Walk<'_> {
         let instances = &mut self.relays[relay].instances;
         instances.extract_if(.., |it| it.shard.of != to).for_each(Instance::terminate);
         self.relays[relay].exit_message.clear();
+
+        // The old set must have left no slot behind.
         let sql =
             format!("SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^r{relay}'");
-        let mut left = self.sql.rows(&sql)?.concat();
+        let mut leaked = self.sql.rows(&sql)?.concat();
         let current = self.slots(relay);
-        left.retain(|slot| !current.contains(slot));
-        if left.is_empty() { Ok(()) } else { Err(format!("leaked: slots {left:?}").into()) }
+        leaked.retain(|slot| !current.contains(slot));
+        if leaked.is_empty() { Ok(()) } else { Err(format!("leaked: slots {leaked:?}").into()) }
     }
 }
 
 pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
     let from = walk.relays[relay].shards;
     let others = Vec::from_iter((1..=MAX_SHARDS).filter(|&count| count != from));
-    let Some(mut to) = walk.pick(&others).filter(|_| walk.may_shard()) else { return Ok(false) };
+    let Some(mut to) = walk.pick(&others) else { return Ok(false) };
+    if !walk.may_shard() {
+        return Ok(false);
+    }
+
     let mut command = walk.start_reshard(relay, to)?;
     for _ in 0..2 {
         command.process.wait_for_exit(walk.rng.random_range(10..300));
         walk.write()?;
     }
+
     if walk.rng.random_bool(0.35) {
         walk.note("start the new set early");
         walk.totals.add("reshards", "new set started early", 1);
@@ -94,8 +115,10 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.supervise(relay)?;
         walk.relays[relay].shards = from;
     }
+
+    // Often interrupt the command, and then either repeat or cancel the reshard.
     if walk.rng.random_bool(0.6) {
-        walk.end_command(command, "reshard", 0)?;
+        walk.end_command(command, "reshard", NO_WAIT_MS)?;
         walk.write()?;
         if walk.rng.random_bool(0.3) {
             clean(walk, relay)?;
@@ -105,6 +128,7 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
         }
         command = walk.start_reshard(relay, to)?;
     }
+
     walk.await_reshard(relay, to, command)?;
     walk.replace_set(relay, to)?;
     walk.totals.add("reshards", if to == from { "cancelled or reversed" } else { "completed" }, 1);

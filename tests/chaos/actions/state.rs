@@ -1,4 +1,8 @@
-//! Faults that keep a relay from storing its receipts, progress, parked events or audit results.
+//! Defines chaos actions that keep a relay from storing its receipts, progress, parked events or audit results.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
+//! delivered or skipped. Each *generation* of the configuration can deliver the events that the previous one could not.
 
 use rand::Rng;
 
@@ -8,13 +12,14 @@ use crate::ledger::Kind;
 use crate::relay::SHORT_WAIT_MILLISECONDS;
 use crate::walk::Walk;
 
-/// Spares the walk two waits: an idle store worker disconnects after 5 s, and a blocked statement times out.
+/// Cancels the relays' statements that wait for a table lock, and closes their idle store connections. Both would
+/// happen anyway, after a timeout and after 5 s, but the walk need not wait for that.
 const TIME_OUT: &str = "\
 SELECT CASE WHEN wait_event_type = 'Lock' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
 FROM pg_stat_activity
 WHERE usename = 'relay' AND (wait_event = 'relation' OR state = 'idle' AND application_name LIKE '% parking')";
 
-/// Existing connections stay, and new ones get the same SQLSTATE as at `max_connections`.
+/// Rejects the relays' new connections with the same SQLSTATE as at `max_connections`. Existing connections stay.
 pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.with_state_fault(relay, |walk| {
         walk.alter("ALTER ROLE relay CONNECTION LIMIT 0")?;
@@ -23,9 +28,9 @@ pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
     })
 }
 
-/// The password file gets the new password later than the server.
+/// Changes the relays' password on the server, and only later in their password file.
 pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // PgBouncer has no password.
+    // PgBouncer is configured without a password, so a relay that connects through it could not log in.
     if walk.pooler.is_some() && walk.relays.iter().any(|it| !it.dropped && it.has_only_polled) {
         return Ok(false);
     }
@@ -35,11 +40,14 @@ pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.alter(&format!("ALTER ROLE relay PASSWORD '{password}'"))?;
         walk.server.authenticate_relay_by("scram-sha-256")?;
         write_during_fault(walk)?;
-        walk.write_password_file(&password).map(|()| true)
+        walk.write_password_file(&password)?;
+        Ok(true)
     })?;
-    walk.server.authenticate_relay_by("trust").map(|()| rotated)
+    walk.server.authenticate_relay_by("trust")?;
+    Ok(rotated)
 }
 
+/// Locks some of the tables in the schema `pgoutbox`.
 pub fn lock_state(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(tables) = pick_state_tables(walk)? else { return Ok(false) };
     let mode = if walk.rng.random() { "SHARE" } else { "ACCESS EXCLUSIVE" };
@@ -52,10 +60,12 @@ pub fn lock_state(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.note(lock);
         write_during_fault(walk)?;
         kill_sometimes(walk, relay, &tables);
-        session.execute("COMMIT").map(|()| true)
+        session.execute("COMMIT")?;
+        Ok(true)
     })
 }
 
+/// Revokes the relays' write privileges on some of the tables in the schema `pgoutbox`.
 pub fn revoke_state(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(tables) = pick_state_tables(walk)? else { return Ok(false) };
     walk.with_state_fault(relay, |walk| {
@@ -68,51 +78,55 @@ pub fn revoke_state(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 impl Walk<'_> {
-    /// Runs `fault` from a settle point. Afterwards no delivered row may be listed, an earlier row must still need its
-    /// receipt, and the table's history must not have been redelivered.
+    /// Runs `fault` from a settle point. Afterwards the audit must list no delivered row, an earlier row must not have
+    /// become exempt from the audit, and most of the table must not have been redelivered.
     fn with_state_fault(
         &mut self,
         relay: usize,
         fault: impl FnOnce(&mut Self) -> Result<bool>,
     ) -> Result<bool> {
         self.end_all_faults()?;
-        let Some(table) = self.pick_table(|_| true) else { return Ok(false) };
+        let Some(table) = self.pick_any_table() else { return Ok(false) };
         let action = self.action;
         let outlasts_retries = self.rng.random_bool(0.8);
         self.settle()?;
         let rows = self.present(table)?;
         self.await_stored_progress()?;
+
         self.begin_step(&format!("{action} r{relay} (outlasts the retries: {outlasts_retries})"));
         self.stop(relay);
-        let protected = match rows.last() {
+        let row_needing_receipt = match rows.last() {
             Some(&number) if self.needs_receipt(relay, number)? => Some(number),
             _ => None,
         };
+        // With short waits, the relay exhausts its retries while the fault lasts.
         self.relays[relay].has_short_waits = outlasts_retries;
         self.supervise(relay)?;
         self.await_delivery()?;
-        let history = self.delivery_counts(rows);
+        let deliveries_before = self.delivery_counts(rows);
 
         let has_run = fault(self)?;
         self.clear_obstacles()?;
         self.await_delivery()?;
         self.check_audit(relay)?;
-        self.reject_mass_redelivery(action, &history)?;
+        self.reject_mass_redelivery(action, &deliveries_before)?;
 
         self.stop(relay);
         self.relays[relay].has_short_waits = false;
-        if let Some(number) = protected {
+        if let Some(number) = row_needing_receipt {
             self.totals.add("receipts", "earlier rows checked after a state fault", 1);
             if !self.needs_receipt(relay, number)? {
                 let what = format!("unprotected: an earlier row needs no receipt after `{action}`");
                 self.reject(&what, &[(relay, number)])?;
             }
         }
-        self.supervise(relay).map(|()| has_run)
+        self.supervise(relay)?;
+        Ok(has_run)
     }
 }
 
-/// Outlasts a short wait, and ends quietly, so that no later event makes the relay record what it has missed.
+/// Writes events while a fault lasts for 2.5 times the relay's shortened retry period. The last rounds write nothing,
+/// so that no later event prompts the relay to record what it has failed to store.
 fn write_during_fault(walk: &mut Walk) -> Result {
     for round in 0..10 {
         walk.sql.execute(TIME_OUT)?;
@@ -120,6 +134,7 @@ fn write_during_fault(walk: &mut Walk) -> Result {
             walk.write()?;
         }
         if round == 3 && walk.rng.random_bool(0.3) {
+            // An event without a route makes the relay write to the parked table too.
             walk.write_to(Some(0), Kind::Unrouted(walk.generation), 1)?;
         }
         pause(SHORT_WAIT_MILLISECONDS / 4);
@@ -127,15 +142,16 @@ fn write_during_fault(walk: &mut Walk) -> Result {
     Ok(())
 }
 
-/// Unless `pgoutbox.relay` is unwritable: then only the process knows which receipts it has discarded.
+/// Sometimes kills the relay, unless `pgoutbox.relay` is among the `unwritable` tables. In that case only the process
+/// knows which receipts it has discarded.
 fn kill_sometimes(walk: &mut Walk, relay: usize, unwritable: &str) {
     if walk.rng.random_bool(0.3) && !unwritable.contains("pgoutbox.relay") {
         walk.note("kill all instances");
-        walk.relays[relay].instances.clear();
+        walk.relays[relay].kill_instances();
     }
 }
 
-/// A list for SQL, usually with the receipts.
+/// Returns a random, comma-separated list of state tables, which usually includes the receipts, or `None` if it is empty.
 fn pick_state_tables(walk: &mut Walk) -> Result<Option<String>> {
     let all =
         "SELECT 'pgoutbox.' || tablename FROM pg_tables WHERE schemaname = 'pgoutbox' ORDER BY 1";
