@@ -1,4 +1,7 @@
-//! A walk's topic, queue, webhook or stream, and its independent consumer.
+//! Creates the topic, queue, webhook or stream that receives a chaos walk's events, and reads it independently of the
+//! relay. Relays reach it through a proxy, so that the walk can inject network faults.
+//!
+//! A *walk* is one seeded run of random actions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,6 +38,7 @@ pub enum Broker {
     Nats,
 }
 
+/// A message that a destination has received. Header names are in lowercase.
 pub struct Record {
     pub headers: BTreeMap<String, String>,
     pub payload: Vec<u8>,
@@ -46,8 +50,9 @@ impl From<Received> for Record {
     }
 }
 
+/// The consumer of a destination. `next` counts the records that it has read.
 enum Reader {
-    /// `next` is the sum of the next offsets of all partitions.
+    /// Offsets start at 0, so `next` is also the sum of the next offsets of all partitions.
     Kafka {
         consumer: BaseConsumer,
         next: i64,
@@ -93,12 +98,15 @@ impl Destination {
         let topic = NewTopic::new(&name, PARTITIONS, TopicReplication::Fixed(1));
         let created = wait(admin()?.create_topics([&topic], &AdminOptions::new()))?.remove(0);
         created.map_err(|error| format!("creating a topic: {error:?}"))?;
+
         let consumer: BaseConsumer = kafka()?.set("group.id", &name).create()?;
+        // This waits until every partition has a leader.
         end_offset(&consumer, &name)?;
         let mut partitions = TopicPartitionList::new();
         partitions.add_partition_range(&name, 0, PARTITIONS - 1);
         partitions.set_all_offsets(Offset::Offset(0))?;
         consumer.assign(&partitions)?;
+
         let sink = json!({"kafka": {"brokers": address}});
         let route = json!({"topic": name});
         Ok(Self { proxy, sink, route, name, reader: Reader::Kafka { consumer, next: 0 } })
@@ -112,6 +120,7 @@ impl Destination {
         let channel = Box::new(wait(connection.create_channel())?);
         let options = QueueDeclareOptions { durable: true, ..Default::default() };
         wait(channel.queue_declare(name.as_str().into(), options, FieldTable::default()))?;
+
         let sink = json!({"rabbitmq": {"url": address}});
         let route = json!({"exchange": "", "routing_key": name});
         Ok(Self { proxy, sink, route, name, reader: Reader::RabbitMq { connection, channel } })
@@ -146,7 +155,7 @@ impl Destination {
         }
     }
 
-    /// The name that a relay's status gives this destination.
+    /// Returns the name that a relay's status gives this destination.
     pub fn name_in_status(&self) -> String {
         match self.reader {
             Reader::Kafka { .. } | Reader::Nats { .. } => self.name.clone(),
@@ -159,13 +168,14 @@ impl Destination {
         if let Reader::Http { server, .. } = &self.reader { Some(server) } else { None }
     }
 
-    /// Returns new records; with `to_end`, all that the broker has acknowledged.
+    /// Returns the records since the previous call. With `to_end`, it waits for all that the broker has acknowledged.
     pub fn read(&mut self, to_end: bool) -> Result<Vec<Record>> {
         let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into();
         let mut records = Vec::new();
         match &mut self.reader {
             Reader::Kafka { consumer, next } => {
                 let end = if to_end { end_offset(consumer, &self.name)? } else { 0 };
+                // Block until the end is reached. After that, take only what the client has already fetched.
                 while let Some(message) =
                     consumer.poll(if *next < end { TIMEOUT } else { Duration::ZERO })
                 {
@@ -216,7 +226,8 @@ impl Destination {
             }
         };
         wait(channel.queue_delete(self.name.as_str().into(), QueueDeleteOptions::default()))?;
-        wait(connection.close(200, "done".into()))
+        let reply_success = 200;
+        wait(connection.close(reply_success, "done".into()))
     }
 }
 
@@ -247,14 +258,16 @@ fn admin() -> Result<AdminClient<DefaultClientContext>> {
     Ok(kafka()?.create()?)
 }
 
-/// Retries, because a new topic has no leader at first.
+/// Returns the sum of the partitions' high watermarks. It retries, because a new topic has no leader at first.
 fn end_offset(consumer: &BaseConsumer, topic: &str) -> Result<i64> {
     let started = Instant::now();
     loop {
-        match (0..PARTITIONS)
-            .map(|it| consumer.fetch_watermarks(topic, it, TIMEOUT).map(|(_, end)| end))
-            .sum::<KafkaResult<i64>>()
-        {
+        let total: KafkaResult<i64> = (0..PARTITIONS)
+            .map(|partition| {
+                consumer.fetch_watermarks(topic, partition, TIMEOUT).map(|(_, end)| end)
+            })
+            .sum();
+        match total {
             Err(_) if started.elapsed() < TIMEOUT => pause(100),
             result => return Ok(result?),
         }

@@ -1,4 +1,9 @@
-//! A relay's configuration file.
+//! Builds a relay's configuration from the current state of a chaos walk. If the walk also runs an earlier release
+//! (`old_binary`), the newer settings are left out.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. Each *generation*
+//! of the configuration can deliver the events that the previous one could not. A *tenant* is a table that matches the
+//! pattern `tenant_*.outbox`.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +17,15 @@ use crate::table::Mark;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// The configuration that new instances get, without the HTTP address and the shard index.
+    /// Returns the configuration for new instances of the relay `index`, without the HTTP address and the shard index.
     pub fn config(&self, index: usize) -> Value {
         let Relay { polls, has_only_polled, .. } = self.relays[index];
-        let pooler = self.pooler.as_ref().filter(|_| polls && has_only_polled);
-        self.config_with_port(index, pooler.map_or(self.proxy.port(), |pooler| pooler.port))
+        // A relay that has or had a slot needs a replication connection, which cannot go through the pooler.
+        let port = match &self.pooler {
+            Some(pooler) if polls && has_only_polled => pooler.port,
+            _ => self.proxy.port(),
+        };
+        self.config_with_port(index, port)
     }
 
     pub fn config_with_port(&self, index: usize, postgres_port: u16) -> Value {
@@ -39,6 +48,7 @@ impl Walk<'_> {
         }
         if self.options.old_binary.is_none() {
             source["wal_budget"] = json!("1MiB");
+            // Logical messages cannot be recovered from a table.
             source["on_slot_lost"] = json!(if self.scenario.messages { "halt" } else { "recover" });
         }
         if relay.polls {
@@ -47,15 +57,20 @@ impl Walk<'_> {
         } else if self.scenario.messages {
             source["messages"] = json!([{"prefix": "outbox"}]);
         }
+
         let destination = &self.destinations[relay.sink];
-        let sink = |sink: usize| format!("sink{sink}_{}", relay.sink_renames);
-        let mut sinks = json!({sink(relay.sink): destination.sink});
+        let sink_name = |sink: usize| format!("sink{sink}_{}", relay.sink_renames);
+        let mut sinks = json!({sink_name(relay.sink): destination.sink});
         if relay.keeps_unused_sink {
-            sinks[sink(1 - relay.sink)] = self.destinations[1 - relay.sink].sink.clone();
+            // A walk has the sinks 0 and 1.
+            let unused = 1 - relay.sink;
+            sinks[sink_name(unused)] = self.destinations[unused].sink.clone();
         }
+
+        // The route matches ordinary events, and those that had no route in an earlier generation `n`.
         let types = (0..self.generation).fold("event".to_owned(), |all, n| format!("{all}|new{n}"));
         let mut route = destination.route.clone();
-        route["sink"] = json!(sink(relay.sink));
+        route["sink"] = json!(sink_name(relay.sink));
         route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
         route["headers"] = json!({"relay": index.to_string()});
         // This leaves the records unchanged, but makes the relay look up column declarations.
@@ -67,14 +82,17 @@ impl Walk<'_> {
         if is_kafka && self.options.old_binary.is_none() {
             route["timestamp"] = json!({"column": "record_time"});
         }
-        let mut rules = Vec::new();
+
+        let mut alert_rules = Vec::new();
+        // Spans and alerts are enabled so that the walk can search them for leaked payloads.
         if self.has_schedule() {
             route["trace_context"] = json!({"column": "trace", "optional": true});
-            rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
+            alert_rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
         }
+
         let mut config = json!({
             "name": format!("r{index}"),
-            "alerts": {"rules": rules},
+            "alerts": {"rules": alert_rules},
             "source": {"postgres": source},
             "sinks": sinks,
             "routes": self.with_schema_route(route),
@@ -87,21 +105,25 @@ impl Walk<'_> {
         config
     }
 
-    /// Adds the routes of invalid and versioned events, unless an old binary may read the file.
+    /// Returns a list of `route` and two variants of it: one validates events against a JSON Schema, and one encodes
+    /// them with the registry's Avro schema.
     fn with_schema_route(&self, route: Value) -> Value {
         if self.options.old_binary.is_some() {
             return json!([route]);
         }
+
         let mut checked = route.clone();
         let file = self.logs.join(format!("schema-{}.json", self.generation));
         if !file.exists() {
+            // The payload is an array that begins with the event's generation, so only earlier generations are valid.
             let schema = json!({"prefixItems": [{"exclusiveMaximum": self.generation}]});
             std::fs::write(&file, schema.to_string()).expect("the log directory is writable");
         }
-        let string = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas/string.json");
+        let avro_string_schema = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas/string.json");
         checked["match"] = json!({"event_type": {"regex": "checked-[0-9]+"}});
         checked["json_schema"] = json!({"file": file});
-        checked["avro"] = json!({"framing": "none", "value": {"file": string}});
+        checked["avro"] = json!({"framing": "none", "value": {"file": avro_string_schema}});
+
         let mut versioned = route.clone();
         versioned["match"] = json!({"event_type": {"regex": "versioned-[0-9]+"}});
         versioned["avro"] = json!({"registry": self.registry.url, "value": {"subject": SUBJECT}});
@@ -109,6 +131,7 @@ impl Walk<'_> {
     }
 
     fn table_configs(&self, relay: usize) -> Vec<Value> {
+        // The map is keyed by the configured name, so that all tenants share one entry.
         let mut configs = BTreeMap::new();
         for table in &self.tables {
             let name = if table.is_tenant() { "tenant_*.outbox" } else { &table.name };
@@ -121,9 +144,11 @@ impl Walk<'_> {
                     config["mark"] = json!({"column": column, "unsent": "new", "sent": "done"});
                 }
             }
+
             if self.scenario.retention {
                 config["retention"] = json!({"keep": "1m"});
             }
+            // Another time column can be named only under `retention`. Keeping rows for an hour deletes none during a walk.
             if table.shape.time_column != "created_at" {
                 let keep = if self.scenario.retention { "1m" } else { "1h" };
                 config["retention"] = json!({"keep": keep, "column": table.shape.time_column});

@@ -1,11 +1,13 @@
-//! The ways in which a walk's database differs from a default installation.
+//! Describes how the database of a chaos walk differs from a default installation.
+//!
+//! A *walk* is one seeded run of random actions.
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::Result;
 
-/// Short enough to expire during a walk's faults, unless the relay overrides them.
+/// These timeouts are short enough to expire during a walk's faults, unless the relay overrides them.
 const TIMEOUTS: [(&str, &str); 4] = [
     ("statement_timeout", "1s"),
     ("lock_timeout", "100ms"),
@@ -17,29 +19,37 @@ const TIMEOUTS: [(&str, &str); 4] = [
 pub struct Database {
     /// The default isolation level, if it is not READ COMMITTED.
     pub isolation: Option<&'static str>,
-    /// Settings of the relay's role.
+    /// The name and value of each timeout that is set for the relay's role.
     pub timeouts: Vec<(&'static str, &'static str)>,
-    /// Relays that have only ever polled connect through PgBouncer.
+    /// Whether relays that have never used WAL mode connect through PgBouncer.
     pub pooler: bool,
-    /// Relays without shards find a `FOR ALL TABLES` publication.
+    /// Whether relays without shards get an existing `FOR ALL TABLES` publication.
     pub all_tables: bool,
-    /// Sequences hand out blocks of values to each session.
+    /// Whether sequences have a `CACHE`, so that their values do not follow insertion order across SQL sessions.
     pub sequence_cache: bool,
 }
 
 impl Database {
     pub fn random(rng: &mut StdRng) -> Self {
         let levels = [None, Some("repeatable read"), Some("serializable")];
+        let isolation = levels[rng.random_range(0..levels.len())];
+        let mut timeouts = Vec::new();
+        for timeout in TIMEOUTS {
+            if rng.random_bool(0.35) {
+                timeouts.push(timeout);
+            }
+        }
+
         Self {
-            isolation: levels[rng.random_range(0..levels.len())],
-            timeouts: TIMEOUTS.into_iter().filter(|_| rng.random_bool(0.35)).collect(),
+            isolation,
+            timeouts,
             pooler: rng.random_bool(0.5),
             all_tables: rng.random_bool(0.4),
             sequence_cache: rng.random_bool(0.2),
         }
     }
 
-    /// Parses `CHAOS_DATABASE`.
+    /// Parses the comma-separated settings in the environment variable `CHAOS_DATABASE`.
     pub fn parse(list: &str) -> Result<Self> {
         let mut this = Self::default();
         for name in list.split(',') {
@@ -59,7 +69,7 @@ impl Database {
         Ok(this)
     }
 
-    /// Prepares a new cluster. A dump contains none of this.
+    /// Returns the SQL that prepares a new cluster. It must also run before a restore, because a dump contains none of it.
     pub fn setup_sql(&self) -> String {
         let mut sql = "CREATE ROLE relay LOGIN REPLICATION \
                        IN ROLE pg_read_all_data, pg_write_all_data, pg_monitor;"

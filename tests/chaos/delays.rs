@@ -1,7 +1,9 @@
-//! Decides whether a freeze or a stalled link explains why a record has arrived after a later event of its key.
+//! Decides whether a frozen process or a stalled network link in the chaos test explains why a record has arrived after
+//! a later event of its key.
 //!
-//! Guarantee 18 has an exception for a request that was already in flight. The harness cannot see which requests are in
-//! flight, so it judges by who sent a record, when its event was written, and what has arrived since the fault began.
+//! The guarantee that a key ends on its newest event has an exception for a request that was already in flight. The
+//! harness cannot see which requests are in flight, so it judges by who sent a record, when its event was written, and
+//! what has arrived since the fault began. Events and processes are numbered in the order of their creation.
 
 use std::time::Duration;
 
@@ -13,10 +15,12 @@ pub const MAX_LATENESS: Duration = Duration::from_secs(10);
 /// A record that the harness has read from a sink.
 #[derive(Clone)]
 pub struct Arrival {
+    /// The index of the relay that sent the record.
     pub relay: usize,
+    /// The index of the sink that received it.
     pub sink: usize,
     pub key: String,
-    /// The event's number in the ledger.
+    /// The event's number.
     pub event: usize,
     /// The number of the process that sent it, or 0 at a receiver that deduplicates.
     pub process: usize,
@@ -33,15 +37,17 @@ pub enum DelayCause {
     SinkStall { sink: usize },
 }
 
-/// What existed when a fault ended. The fault cannot have held up a later event, or a request of a later process.
+/// The state of the test when a fault ended. The fault cannot have held up a later event, or a request of a later process.
 #[derive(Clone, Copy)]
 pub struct FaultEnd {
     pub time: Instant,
-    /// The length of the ledger.
+    /// How many events had been written.
     pub events: usize,
+    /// The number of the newest process.
     pub last_process: usize,
 }
 
+/// One fault, with the records by which late arrivals are judged.
 struct Delay {
     cause: DelayCause,
     /// `None` while the fault lasts.
@@ -55,7 +61,7 @@ struct Delay {
 pub struct Delays(Vec<Delay>);
 
 impl DelayCause {
-    /// The name of the exemption in the totals.
+    /// Returns the name under which the test's final report counts this exemption.
     pub fn describe(self) -> &'static str {
         match self {
             Self::Freeze { .. } => "in flight in a frozen process that was superseded",
@@ -66,6 +72,7 @@ impl DelayCause {
 }
 
 impl Delay {
+    /// Returns whether this fault may have held up `late` while a later event of its key arrived.
     fn explains(&self, late: &Arrival) -> bool {
         if let Some(end) = self.end
             && (late.event >= end.events || late.process > end.last_process)
@@ -84,6 +91,7 @@ impl Delay {
             }
             DelayCause::DatabaseStall => later_events.any(is_from_other_process),
             DelayCause::SinkStall { sink } => {
+                // The same event must have arrived before, as the retry, and a later event after that.
                 let mut since_retry = same_key.skip_while(|received| received.event != late.event);
                 late.sink == sink && since_retry.any(|received| received.event > late.event)
             }
@@ -108,7 +116,7 @@ impl Delays {
         }
     }
 
-    /// Returns the fault that explains why this record follows a later event of its key, if there is one.
+    /// Records an arrival. Returns the fault that explains why it follows a later event of its key, if there is one.
     pub fn record(&mut self, arrival: &Arrival) -> Option<DelayCause> {
         let cause = self.0.iter().find(|delay| delay.explains(arrival)).map(|delay| delay.cause);
         for delay in &mut self.0 {
@@ -117,11 +125,12 @@ impl Delays {
         cause
     }
 
+    /// Returns whether any fault ended more than [`MAX_LATENESS`] ago.
     pub fn has_expired(&self, now: Instant) -> bool {
         self.0.iter().any(|delay| delay.has_expired(now))
     }
 
-    /// The caller must have read all records that had arrived by `now`.
+    /// Forgets the expired faults. The caller must have read all records that had arrived by `now`.
     pub fn remove_expired(&mut self, now: Instant) {
         self.0.retain(|delay| !delay.has_expired(now));
     }

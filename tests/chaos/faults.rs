@@ -1,4 +1,8 @@
-//! Faults that last for several steps.
+//! Tracks the faults that last for several steps of a chaos walk, and ends them when they are due.
+//!
+//! A *link* is the proxy between the relays and a server. Links 0 and 1 lead to the sinks with those indexes.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index.
 
 use rand::Rng;
 use rustix::process::Signal;
@@ -13,18 +17,31 @@ use crate::walk::Walk;
 
 pub const POSTGRES_LINK: usize = 2;
 
+/// How often the walk tries to end a fault whose repair runs into a lock timeout.
+const MAX_REPAIR_ATTEMPTS: usize = 200;
+
+/// An active fault, with what is needed to end it.
 pub enum Fault {
+    /// An open transaction has written `events`. It ends with COMMIT if `commits` is set, and otherwise with ROLLBACK.
     Transaction { session: Session, events: Vec<usize>, commits: bool },
+    /// An SQL session holds an exclusive lock on an outbox table.
     TableLock { session: Session, table: usize },
+    /// The payload column has another name, so relays cannot read the table.
     RenamedColumn { table: usize },
+    /// The process with this number is suspended.
     Frozen { relay: usize, process: usize },
+    /// The relay's missing instances are not restarted.
     Down { relay: usize },
+    /// The link forwards data slowly or not at all.
     Stalled { link: usize },
+    /// A webhook throttles or fails requests.
     Degraded { sink: usize },
+    /// A publication is changed or lacks a table, until the SQL in `repair` runs.
     Publication { repair: String },
 }
 
 impl Fault {
+    /// Returns how this fault can make a request arrive after a later one, if it can.
     fn delay_cause(&self) -> Option<DelayCause> {
         match *self {
             Self::Frozen { process, .. } => Some(DelayCause::Freeze { process }),
@@ -45,14 +62,17 @@ impl Fault {
 }
 
 impl Walk<'_> {
+    /// Records a fault that the caller injects, and schedules its end for one to four steps from now.
     pub fn hold(&mut self, fault: Fault) {
         if let Some(cause) = fault.delay_cause() {
             self.delays.begin(cause);
         }
         if fault.fails_requests() {
+            // Failed requests can justify that a running resend leaves keys incomplete.
             self.note_disturbance(&Disturbance::SinkFailure);
         }
-        self.faults.push((self.step + self.rng.random_range(1..=4), fault));
+        let end_step = self.step + self.rng.random_range(1..=4);
+        self.faults.push((end_step, fault));
     }
 
     pub fn has_fault(&self, matches: impl Fn(&Fault) -> bool) -> bool {
@@ -72,12 +92,12 @@ impl Walk<'_> {
         })
     }
 
-    /// Links 0 and 1 lead to the sinks, and any other to PostgreSQL.
+    /// Returns the proxy of a link.
     pub fn link(&self, link: usize) -> &Proxy {
         self.destinations.get(link).map_or(&self.proxy, |destination| &destination.proxy)
     }
 
-    /// Ends the faults that are due by `step`. One that needs an unavailable lock stays.
+    /// Ends the faults that are due by `step`. A fault stays active if its repair runs into a lock timeout.
     pub fn end_faults(&mut self, step: u64) -> Result {
         for (until, fault) in std::mem::take(&mut self.faults) {
             if until > step || !self.end_fault(&fault)? {
@@ -88,7 +108,7 @@ impl Walk<'_> {
     }
 
     pub fn end_all_faults(&mut self) -> Result {
-        for _ in 0..200 {
+        for _ in 0..MAX_REPAIR_ATTEMPTS {
             self.end_faults(u64::MAX)?;
         }
         if self.faults.is_empty() {
@@ -98,6 +118,7 @@ impl Walk<'_> {
         }
     }
 
+    /// Undoes a fault. Returns false if a lock prevented that.
     fn end_fault(&mut self, fault: &Fault) -> Result<bool> {
         if let Some(cause) = fault.delay_cause() {
             let end = FaultEnd {
@@ -107,6 +128,7 @@ impl Walk<'_> {
             };
             self.delays.end(cause, end);
         }
+
         match fault {
             Fault::Transaction { session, events, commits } => {
                 let end = if *commits { "COMMIT" } else { "ROLLBACK" };
@@ -137,13 +159,12 @@ impl Walk<'_> {
                 self.note(format!("resume link {link}"));
             }
             Fault::Degraded { sink } => {
-                self.destinations[*sink]
-                    .webhook_server()
-                    .into_iter()
-                    .for_each(|it| it.respond_with(|_| 204));
+                if let Some(server) = self.destinations[*sink].webhook_server() {
+                    server.respond_with(|_| 204);
+                }
                 self.note(format!("repair sink {sink}"));
             }
-            // An error means that the operator repaired or dropped the publication first.
+            // An error means that a fix or a command has already repaired or dropped the publication.
             Fault::Publication { repair } => return Ok(self.alter(repair).unwrap_or(true)),
         }
         Ok(true)

@@ -1,4 +1,7 @@
-//! Checks that an action needs no operator and resends no history.
+//! Checks that a chaos action is *harmless*: afterwards the relays need no operator, and do not redeliver most of a table.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. At a *settle
+//! point*, all faults end, the current configuration is deployed, and every event must be delivered or skipped.
 
 use tokio::time::Instant;
 
@@ -9,18 +12,20 @@ use crate::oracle::Owed;
 use crate::relay::Instance;
 use crate::walk::Walk;
 
-/// Rows that are written first, so that a table has a history that could be resent.
+/// How many rows are written before the action, so that the table has something that could be redelivered.
 const HISTORY: usize = 12;
 
 /// Fewer duplicates than this are never a mass redelivery.
 const FEW: usize = 5;
 
-/// Longer than `monitor.interval`, so that each relay has looked at the catalog and stored its progress.
+/// How long the relays are observed after an action, at least. This exceeds `monitor.interval`, so that each relay has
+/// checked the catalog and stored its progress.
 const WATCH_MILLISECONDS: u128 = 1200;
 
 impl Walk<'_> {
     /// Runs `action` from a settle point, so that no fault can explain what follows. The relays must then deliver new
     /// events without any fix or restart, and must not redeliver most of `table`.
+    /// Like `action`, this returns whether the action was possible.
     pub fn harmless(
         &mut self,
         table: usize,
@@ -31,82 +36,102 @@ impl Walk<'_> {
         self.write_to(Some(table), Kind::Plain, HISTORY)?;
         self.settle()?;
         self.await_stored_progress()?;
+
         self.begin_step(&format!("{name} t{table}"));
         let present = self.present(table)?;
-        let history = self.delivery_counts(present);
+        let deliveries_before = self.delivery_counts(present);
         if !action(self)? {
             return Ok(false);
         }
+
         for source in self.sources() {
             self.write_to(source, Kind::Plain, 1)?;
         }
         self.await_unattended(name)?;
-        self.reject_mass_redelivery(name, &history).map(|()| true)
+        self.reject_mass_redelivery(name, &deliveries_before)?;
+        Ok(true)
     }
 
-    /// The number of deliveries so far, for each of these events and each live relay.
+    /// Returns the number of deliveries so far, without resends, for each of these events and each live relay.
     pub fn delivery_counts(&self, events: impl IntoIterator<Item = usize>) -> Vec<(Owed, usize)> {
         let relays = self.live_relays();
-        let pairs = events.into_iter().flat_map(|n| relays.iter().map(move |&relay| (relay, n)));
-        pairs.filter_map(|owed| Some((owed, self.delivery_count(owed)?))).collect()
+        let mut counts = Vec::new();
+        for number in events {
+            for &relay in &relays {
+                if let Some(count) = self.delivery_count((relay, number)) {
+                    counts.push(((relay, number), count));
+                }
+            }
+        }
+        counts
     }
 
     /// Fails if a relay has exceeded the `allowed` deliveries for more than half of its events.
     pub fn reject_mass_redelivery(&self, action: &str, allowed: &[(Owed, usize)]) -> Result {
         for relay in self.live_relays() {
-            let own = allowed.iter().filter(|(owed, _)| owed.0 == relay);
-            let again =
-                own.clone().filter(|(owed, count)| self.delivery_count(*owed) > Some(*count));
-            let again = Vec::from_iter(again.map(|it| it.0));
-            let all = own.count();
-            if again.len() >= FEW && 2 * again.len() > all {
+            let of_relay = allowed.iter().filter(|((owner, _), _)| *owner == relay);
+            let total = of_relay.clone().count();
+            let mut redelivered = Vec::new();
+            for &(event, allowed_count) in of_relay {
+                if self.delivery_count(event).is_some_and(|count| count > allowed_count) {
+                    redelivered.push(event);
+                }
+            }
+
+            if redelivered.len() >= FEW && 2 * redelivered.len() > total {
                 self.reject(
-                    &format!("redelivered: most of {all} events after `{action}`"),
-                    &again,
+                    &format!("redelivered: most of {total} events after `{action}`"),
+                    &redelivered,
                 )?;
             }
         }
         Ok(())
     }
 
+    /// Counts the deliveries without resends. Returns `None` if the relay never had to deliver the event.
     fn delivery_count(&self, (relay, number): Owed) -> Option<usize> {
-        let duty = self.events[number].duties.get(&relay)?;
-        Some(duty.deliveries.len() - duty.resends)
+        let obligation = self.events[number].duties.get(&relay)?;
+        Some(obligation.deliveries.len() - obligation.resends)
     }
 
-    /// Delivered events may be redelivered until the relay has stored that they are published.
+    /// Waits up to 3 s until the relays have stored that the existing rows are processed. Until then they may redeliver them.
     pub fn await_stored_progress(&mut self) -> Result {
-        let xid = self.sql.rows("SELECT pg_current_xact_id()")?.concat().concat();
+        let xid = self.sql.value("SELECT pg_current_xact_id()")?;
         let slots: Vec<_> = self.live_relays().into_iter().flat_map(|it| self.slots(it)).collect();
-        let behind = format!(
+        // This selects the slots whose stored snapshot of processed transactions has not passed `xid`.
+        let lagging_slots_sql = format!(
             "SELECT slot FROM pgoutbox.relay WHERE slot = ANY ('{{{}}}') \
              AND pg_snapshot_xmin(published_to) <= '{xid}'",
             slots.join(",")
         );
-        // An idle relay stores nothing, and a status column needs no snapshot.
+
+        // Keep writing, because an idle relay stores nothing. A timeout is no error, because a relay that uses a status
+        // column needs no snapshot.
         for round in 0..40 {
             if round % 10 == 0 {
                 self.write()?;
             }
             pause(75);
-            if self.sql.rows(&behind)?.is_empty() {
+            if self.sql.rows(&lagging_slots_sql)?.is_empty() {
                 break;
             }
         }
-        self.consume(true)
+        self.read_all_deliveries()
     }
 
+    /// Waits until all events are delivered, without applying fixes. Fails if an instance halts or exits.
     fn await_unattended(&mut self, action: &str) -> Result {
         let started = Instant::now();
         loop {
             pause(150);
             self.check()?;
             for relay in self.live_relays() {
-                let is_halted = |it: &mut Instance| {
-                    !it.process.is_running()
-                        || it.status().is_some_and(|it| it["state"] == "halted")
+                let is_halted = |instance: &mut Instance| {
+                    !instance.process.is_running()
+                        || instance.status().is_some_and(|status| status["state"] == "halted")
                 };
                 if self.relays[relay].instances.iter_mut().any(is_halted) {
+                    // This also collects the last output of an instance that has exited.
                     self.supervise(relay)?;
                     let complaints = self.complaints(relay);
                     return Err(format!(
@@ -116,9 +141,10 @@ impl Walk<'_> {
                     .into());
                 }
             }
+
             let pending = self.pending();
             if pending.is_empty() && started.elapsed().as_millis() > WATCH_MILLISECONDS {
-                return self.consume(true);
+                return self.read_all_deliveries();
             }
             if let Some(&(relay, _)) = pending.first()
                 && started.elapsed() > self.options.timeout

@@ -1,10 +1,15 @@
-//! Decides whether a resend had a reason to list something as incomplete, and which records such an entry excuses.
+//! Judges the entries in a relay's list of incomplete keys, for the chaos test.
+//!
+//! An entry is *justified* if the walk has disturbed its resend in a way that matches the entry's cause. An entry
+//! *excuses* a resent record if it allows the key to end on that record instead of its newest event.
+//!
+//! A *walk* is one seeded run of random actions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use time::OffsetDateTime;
 
-/// What an entry names.
+/// The table, key and destination that an entry lists as incomplete.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Subject {
     /// An index into the walk's tables, or `None` if the name is not one of theirs.
@@ -19,8 +24,9 @@ pub struct Subject {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     pub subject: Subject,
+    /// The cause as the relay stores it, such as `canceled` or `rejected`.
     pub cause: String,
-    /// The time of the request, which identifies the resend.
+    /// When the resend was requested, which identifies it.
     pub asked_at: OffsetDateTime,
 }
 
@@ -29,6 +35,7 @@ pub struct ResentRecord<'a> {
     pub table: usize,
     pub key: &'a str,
     pub destination: &'a str,
+    /// When the resend was requested.
     pub asked_at: OffsetDateTime,
 }
 
@@ -56,9 +63,10 @@ pub enum Disturbance {
 pub struct IncompleteList {
     /// The entries at the previous check. All of them are justified.
     entries: Vec<Entry>,
-    /// The resends that have listed a whole table, with that table. A later entry for the table replaces theirs.
+    /// The request time and table index of each resend that has listed a whole table. They are kept here because a
+    /// later entry for the table replaces theirs.
     abandoned_tables: BTreeSet<(OffsetDateTime, usize)>,
-    /// What may have been in effect at some time since the previous call of `sample`.
+    /// The disturbances that may have been in effect at some time since the previous call of `sample`.
     recent: BTreeSet<Disturbance>,
     /// The latest time at which each disturbance may have been in effect.
     latest: BTreeMap<Disturbance, OffsetDateTime>,
@@ -73,7 +81,8 @@ impl Subject {
 }
 
 impl Entry {
-    /// Any one of these justifies the entry. No walk has enough keys for the cause `too_many_keys`.
+    /// Returns the disturbances of which any one justifies the entry. The cause `too_many_keys` has none, because no
+    /// walk has enough keys.
     fn possible_reasons(&self) -> Vec<Disturbance> {
         use Disturbance::{
             Cancellation, Cleanup, Deletion, Parking, Rejection, RouteChange, SinkFailure,
@@ -93,12 +102,12 @@ impl Entry {
 }
 
 impl IncompleteList {
-    /// Records something that happens between two samples.
+    /// Records a momentary disturbance. It gets the time of the next call of `sample`.
     pub fn note(&mut self, disturbance: Disturbance) {
         self.recent.insert(disturbance);
     }
 
-    /// Records what is in effect now. It counts as lasting until the next sample.
+    /// Records the disturbances that are in effect now. They count as lasting until the next sample.
     pub fn sample(&mut self, current: BTreeSet<Disturbance>, now: OffsetDateTime) {
         for disturbance in self.recent.union(&current) {
             self.latest.insert(disturbance.clone(), now);
@@ -125,7 +134,8 @@ impl IncompleteList {
         Ok(new_entries)
     }
 
-    /// A later resend that cannot complete a listed key may keep the entry's cause, and replace only its time.
+    /// Returns whether the previous check has accepted this entry. For a key, the time may differ: a later resend that
+    /// cannot complete a listed key may keep the entry's cause, and replace only its time.
     fn is_known(&self, entry: &Entry) -> bool {
         self.entries.iter().any(|known| {
             known.subject == entry.subject
@@ -141,7 +151,8 @@ impl IncompleteList {
         entry.possible_reasons().iter().any(has_affected_resend)
     }
 
-    /// The subject of the entry that allows a key to end on this record. It must be among those that `status` shows.
+    /// Returns the subject of an entry that excuses this record. It must be among those in `status`, which the relay
+    /// shows to operators. An entry for a whole table excuses only the resends that have listed that table.
     pub fn excuse(&self, record: &ResentRecord, status: &[Subject]) -> Option<&Subject> {
         let is_abandoned = self.abandoned_tables.contains(&(record.asked_at, record.table));
         self.entries.iter().map(|entry| &entry.subject).find(|subject| {

@@ -1,4 +1,11 @@
-//! Changes to tables and publications.
+//! Defines chaos actions that change tables and publications, and the methods that create a walk's tables.
+//!
+//! A table may have the column `xid`, with the writer's transaction ID, and the order column `seq`.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible. An *exposure* records that events may be read from a table or miss the slot, which exempts some from the
+//! checks of order or delivery. Without a table, it applies to all events. A *tenant* is a table that matches the
+//! pattern `tenant_*.outbox`.
 
 use rand::Rng;
 
@@ -11,11 +18,18 @@ use crate::walk::Walk;
 const MAX_TABLES: usize = 6;
 
 impl Walk<'_> {
+    /// Returns the index of a random table that no fault has made unavailable.
+    pub fn pick_any_table(&mut self) -> Option<usize> {
+        self.pick_table(|_| true)
+    }
+
+    /// Returns the index of a random table that `suits`, and that no fault has made unavailable.
     pub fn pick_table(&mut self, suits: impl Fn(&Table) -> bool) -> Option<usize> {
         let tables = self.tables.iter().filter(|it| suits(it) && !self.is_unavailable(it.index));
         self.pick(&Vec::from_iter(tables.map(|table| table.index)))
     }
 
+    /// Creates a table, adds it to the walk and returns its index.
     pub fn create_table(&mut self, is_tenant: bool, shape: Shape) -> Result<usize> {
         let index = self.tables.len();
         let name = if is_tenant {
@@ -43,6 +57,7 @@ impl Walk<'_> {
             first_event,
             events_before_rename: 0,
         };
+
         let mut sql = table.create_sql(self.scenario.retention);
         if shape.layout != Layout::Plain {
             sql += &format!("; {}", table.next_child_sql());
@@ -51,14 +66,16 @@ impl Walk<'_> {
         if has_cached_sequence {
             sql += &format!("; ALTER SEQUENCE {}_seq_seq CACHE 20", table.name);
         }
-        self.sql.execute(&sql).map(|()| table)
+        self.sql.execute(&sql)?;
+        Ok(table)
     }
 
-    /// Fills a table that no relay reads yet.
+    /// Fills a table that no relay reads yet. With `shape.nulls`, the rows look as if they predated `xid` and `seq`.
     pub fn write_existing_rows(&mut self, table: usize) -> Result {
         let first = self.events.len();
         let count = self.rng.random_range(0..8);
         self.write_to(Some(table), Kind::Plain, count)?;
+
         let Table { name, shape, .. } = &self.tables[table];
         if shape.nulls && shape.xid {
             self.sql.execute(&format!("UPDATE {name} SET xid = NULL"))?;
@@ -66,12 +83,14 @@ impl Walk<'_> {
         if shape.nulls && shape.seq {
             self.sql.execute(&format!("ALTER TABLE {name} ALTER seq DROP NOT NULL"))?;
             self.sql.execute(&format!("UPDATE {name} SET seq = NULL"))?;
-            self.events[first..].iter_mut().for_each(|event| event.has_sequence = false);
+            for event in &mut self.events[first..] {
+                event.has_sequence = false;
+            }
         }
         Ok(())
     }
 
-    /// Adds `xid` and `seq` where polling needs them. Existing rows get a NULL `xid`.
+    /// Adds `xid` and `seq` where polling needs them. Existing rows get a NULL `xid`. Returns false after a lock timeout.
     pub fn make_pollable(&mut self) -> Result<bool> {
         for table in 0..self.tables.len() {
             let Table { name, shape, .. } = &self.tables[table];
@@ -92,40 +111,47 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// Publishes a new tenant or child before its first rows, after them, or not at all.
+    /// Publishes `name`, which is the new tenant `table` or a new child of it, before its first rows, after them, or
+    /// not at all. `gap` is the exposure of a relay whose publication misses rows.
     pub fn publish_sometime(&mut self, table: usize, name: &str, gap: Exposure) -> Result<bool> {
         let is_late = self.rng.random();
-        let mut listing = Vec::new();
+        let mut relays_with_table_list = Vec::new();
         for relay in self.live_relays() {
             let sql = format!(
                 "SELECT 1 FROM pg_publication WHERE pubname = '{}' AND puballtables",
                 self.slots(relay)[0]
             );
-            let is_listing = self.sql.rows(&sql)?.is_empty();
-            listing.extend(is_listing.then_some(relay));
-            self.expose(
-                relay,
-                Some(table),
-                if is_late && is_listing { gap } else { Exposure::TableRead },
-            );
+            let has_table_list = self.sql.rows(&sql)?.is_empty();
+            if has_table_list {
+                relays_with_table_list.push(relay);
+            }
+            let exposure = if is_late && has_table_list { gap } else { Exposure::TableRead };
+            self.expose(relay, Some(table), exposure);
         }
+
         if is_late {
             self.write_to(Some(table), Kind::Plain, 3)?;
         }
-        for relay in listing {
-            // Only `init` knows a shard's row filter. The operator runs it when a relay asks.
+
+        for relay in relays_with_table_list {
+            // Only `init` knows a shard's row filter. If it does not run now, it runs when the relay prints it as a fix.
             if self.relays[relay].shards > 1 {
                 let is_early = !is_late && !self.relays[relay].polls;
-                if !is_early || self.cli(relay, &["init"], 3000)?.code != Some(0) {
+                let timeout_ms = 3000;
+                let is_published =
+                    is_early && self.cli(relay, &["init"], timeout_ms)?.code == Some(0);
+                if !is_published {
                     self.expose(relay, Some(table), gap);
                 }
                 continue;
             }
+
             let repair = format!("ALTER PUBLICATION r{relay} ADD TABLE {name}");
             if !is_late && self.alter(&repair).unwrap_or(false) {
                 continue;
             }
             self.expose(relay, Some(table), gap);
+            // Usually publish the table a few steps later. Otherwise the relay must report the fix.
             if self.rng.random_bool(0.7) {
                 self.hold(Fault::Publication { repair });
             }
@@ -139,15 +165,19 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.tables.len() == MAX_TABLES {
         return Ok(false);
     }
-    // A relay that is leaving polling mode still reads its tables.
-    let polled =
-        walk.relays.iter().any(|it| !it.dropped && it.exposure(None) == Some(Exposure::Gap));
+    // A relay that is leaving polling mode still reads its tables. Like one that polls, it has a gap for all sources.
+    let polled = walk
+        .relays
+        .iter()
+        .any(|relay| !relay.dropped && relay.exposure(None) == Some(Exposure::Gap));
     let shape = Shape::random(&mut walk.rng, polled, walk.options.old_binary.is_some());
-    let table = walk.create_table(false, shape)?;
+    let is_tenant = false;
+    let table = walk.create_table(is_tenant, shape)?;
     walk.write_existing_rows(table)?;
+
     for relay in walk.live_relays() {
-        let send = walk.rng.random();
-        walk.register(relay, &[table], send)?;
+        let sends_existing = walk.rng.random();
+        walk.register(relay, &[table], sends_existing)?;
         walk.expose(relay, Some(table), Exposure::TableRead);
     }
     walk.write_to(Some(table), Kind::Plain, 3)?;
@@ -155,14 +185,18 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
 }
 
 pub fn add_tenant(walk: &mut Walk, _: usize) -> Result<bool> {
-    let model = walk.pick_table(Table::is_tenant).filter(|_| walk.tables.len() < MAX_TABLES);
-    let Some(model) = model else { return Ok(false) };
-    let table = walk.create_table(true, walk.tables[model].shape)?;
+    let Some(existing) = walk.pick_table(Table::is_tenant) else { return Ok(false) };
+    if walk.tables.len() >= MAX_TABLES {
+        return Ok(false);
+    }
+
+    let is_tenant = true;
+    let table = walk.create_table(is_tenant, walk.tables[existing].shape)?;
     walk.publish_sometime(table, &walk.tables[table].name.clone(), Exposure::Gap)
 }
 
 pub fn lock_table(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let session = walk.server.connect()?;
     let locked = session.attempt(&format!("BEGIN; LOCK {}", walk.tables[table].name))?;
     if locked {
@@ -174,7 +208,7 @@ pub fn lock_table(walk: &mut Walk, _: usize) -> Result<bool> {
 
 /// Renames a tenant within its pattern, or a table together with its configuration.
 pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let old = &walk.tables[table].name;
     let suffix = format!("{table}_{}", walk.step);
     let (sql, name) = match old.strip_suffix(".outbox") {
@@ -190,6 +224,7 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.alter(&sql)? {
         return Ok(false);
     }
+
     walk.tables[table].name = name;
     walk.tables[table].events_before_rename = walk.events.len();
     let is_tenant = walk.tables[table].is_tenant();
@@ -200,12 +235,12 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
             if is_tenant { Exposure::TableRead } else { Exposure::Gap },
         );
     }
-    Ok(is_tenant || walk.deploy_all()?)
+    if is_tenant { Ok(true) } else { walk.deploy_all() }
 }
 
 /// Makes a table unreadable for a few steps, during which the application does not write to it.
 pub fn rename_column(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let name = &walk.tables[table].name;
     let renamed = walk.alter(&format!("ALTER TABLE {name} RENAME payload TO migrating"))?;
     if renamed {
@@ -215,7 +250,7 @@ pub fn rename_column(walk: &mut Walk, _: usize) -> Result<bool> {
 }
 
 pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let name = &walk.tables[table].name;
     let sql = match walk.rng.random_range(0..6) {
         0 => format!("ALTER TABLE {name} ADD extra_{} int DEFAULT 1", walk.step),
@@ -228,7 +263,7 @@ pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.alter(&sql)
 }
 
-/// Leaves the existing rows with a NULL `xid`. Later rows must not overtake those that wait.
+/// Recreates the column `xid`, which leaves it NULL in the existing rows. Later rows must not overtake undelivered ones.
 pub fn replace_xid(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|it| it.shape.xid) else { return Ok(false) };
     let name = &walk.tables[table].name;
@@ -236,14 +271,19 @@ pub fn replace_xid(walk: &mut Walk, _: usize) -> Result<bool> {
         "ALTER TABLE {name} DROP xid; ALTER TABLE {name} ADD xid xid8; \
          ALTER TABLE {name} ALTER xid SET DEFAULT pg_current_xact_id()"
     ))?;
-    walk.write_to(Some(table), Kind::Plain, 3).map(|_| replaced)
+    walk.write_to(Some(table), Kind::Plain, 3)?;
+    Ok(replaced)
 }
 
+/// Adds a partition or an inheritance child to a table with this layout, and returns that table's index on success.
 fn extend(walk: &mut Walk, layout: Layout) -> Result<Option<usize>> {
     let Some(table) = walk.pick_table(|it| it.shape.layout == layout) else { return Ok(None) };
     let created = walk.alter(&walk.tables[table].next_child_sql())?;
-    walk.tables[table].children += usize::from(created);
-    Ok(created.then_some(table))
+    if !created {
+        return Ok(None);
+    }
+    walk.tables[table].children += 1;
+    Ok(Some(table))
 }
 
 pub fn add_partition(walk: &mut Walk, _: usize) -> Result<bool> {
@@ -256,10 +296,13 @@ pub fn add_child(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.publish_sometime(table, &child, Exposure::ChildGap)
 }
 
+/// Changes a publication, writes events, and undoes the change either immediately or a few steps later.
 pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
+    // A publication has the name of its slot.
     let publication = walk.pick_slot(relay);
     let name = &walk.tables[table].name;
+    // Read the table's row filter, which the repair must restore.
     let Ok(filter) = walk.sql.rows(&format!(
         "SELECT ' WHERE (' || pg_get_expr(prqual, prrelid) || ')' \
          FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
@@ -267,7 +310,8 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
     )) else {
         return Ok(false);
     };
-    let (change, repair, scope, exposure) = match walk.rng.random_range(0..4) {
+
+    let (change, repair, affected_table, exposure) = match walk.rng.random_range(0..4) {
         0 => ("OWNER TO relay".into(), "OWNER TO postgres".into(), None, Exposure::TableRead),
         1 => ("SET (publish = '')".into(), "SET (publish = 'insert')".into(), None, Exposure::Gap),
         _ => {
@@ -275,14 +319,17 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
             (format!("DROP TABLE {name}"), repair, Some(table), Exposure::Gap)
         }
     };
-    let [change, repair] =
-        [change, repair].map(|it| format!("ALTER PUBLICATION {publication} {it}"));
+    let alter_publication = |clause: String| format!("ALTER PUBLICATION {publication} {clause}");
+    let change = alter_publication(change);
+    let repair = alter_publication(repair);
+
     // The publication may not exist, or may lack the table already.
     if !walk.alter(&change).unwrap_or(false) {
         return Ok(false);
     }
-    walk.expose(relay, scope, exposure);
+    walk.expose(relay, affected_table, exposure);
     walk.write_to(Some(table), Kind::Plain, 2)?;
+
     // An immediate repair falls between two of the relay's checks.
     if walk.rng.random() || !walk.alter(&repair).unwrap_or(false) {
         walk.hold(Fault::Publication { repair });

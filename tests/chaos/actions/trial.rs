@@ -1,4 +1,7 @@
-//! A trial (`run --url`) that has the name of a relay, while that relay is down.
+//! Runs a trial (`run --url`) under the name of a relay that the chaos test has stopped. The trial must not consume that
+//! relay's events.
+//!
+//! A *walk* is one seeded run of random actions.
 
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
@@ -10,12 +13,13 @@ use crate::walk::Walk;
 /// Long enough for a trial to take a relay over and consume its events, if it were to do so.
 const TRIAL_MILLISECONDS: u64 = 1200;
 
-/// Prints the relay's events for a moment. The oracle then reports any event that the relay misses.
+/// Lets a trial print the relay's events for a moment. The walk's later checks report any event that the relay then misses.
 pub fn print_events_of_stopped_relay(walk: &mut Walk, relay: usize) -> Result {
     let name = format!("r{relay}");
     // Under a name that has no state, the trial would create a relay of its own.
-    let has_state = format!("SELECT 1 FROM pgoutbox.relay WHERE slot = '{name}/state'");
-    if walk.options.old_binary.is_some() || walk.sql.rows(&has_state).unwrap_or_default().is_empty()
+    let state_query = format!("SELECT 1 FROM pgoutbox.relay WHERE slot = '{name}/state'");
+    if walk.options.old_binary.is_some()
+        || walk.sql.rows(&state_query).unwrap_or_default().is_empty()
     {
         return Ok(());
     }
@@ -32,12 +36,14 @@ pub fn print_events_of_stopped_relay(walk: &mut Walk, relay: usize) -> Result {
     let mut trial = Process::start(command, output.path());
     trial.wait_for_exit(TRIAL_MILLISECONDS);
     trial.send(Signal::TERM);
-    trial.wait_for_exit(2000);
+    let stop_timeout_ms = 2000;
+    trial.wait_for_exit(stop_timeout_ms);
 
-    let text = trial.output().1;
+    let (_, text) = trial.output();
     if text.contains("panicked at") {
         return Err(format!("panic: {text}").into());
     }
+    // The trial's startup summary has a line with this label.
     let result = if text.contains("reading  ") { "read" } else { "did not read" };
     walk.note(format!("a trial {result}"));
     walk.totals.add("commands", format!("trial {result}"), 1);

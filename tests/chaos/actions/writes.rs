@@ -1,4 +1,7 @@
-//! Application transactions other than plain inserts.
+//! Defines chaos actions for application transactions other than plain inserts.
+//!
+//! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
+//! possible.
 
 use rand::Rng;
 
@@ -9,6 +12,7 @@ use crate::ledger::Kind;
 use crate::walk::Walk;
 use crate::writer::Batch;
 
+/// Runs a batch in a transaction that stays open for a few steps, and then usually commits. Returns whether it ran.
 pub fn leave_open(walk: &mut Walk, Batch { sql, events }: Batch) -> Result<bool> {
     let session = walk.server.connect()?;
     if sql.is_empty() || !session.attempt(&format!("BEGIN; {sql}"))? {
@@ -25,6 +29,7 @@ pub fn open_transaction(walk: &mut Walk, _: usize) -> Result<bool> {
     leave_open(walk, batch)
 }
 
+/// Leaves a transaction open that has one rolled-back and one released subtransaction.
 pub fn savepoint(walk: &mut Walk, _: usize) -> Result<bool> {
     let undone = walk.random_batch().sql;
     let Batch { sql, events } = walk.random_batch();
@@ -39,9 +44,9 @@ pub fn rollback(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(written)
 }
 
-/// A transaction that reads the outbox before it writes. Under SERIALIZABLE, it conflicts with any serializable relay.
+/// Reads the outbox and then writes to it, in one transaction. Under SERIALIZABLE, that conflicts with a serializable relay.
 pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let read = format!("BEGIN; SELECT count(*) FROM {}", walk.tables[table].name);
     if !walk.run_as_application(&read)? {
         return Ok(false);
@@ -56,23 +61,25 @@ pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(committed)
 }
 
-/// A table's name, and a condition that selects some of its recent rows.
+/// Returns a table's name, and an SQL condition that selects one or two of its eight newest rows.
 fn pick_rows(walk: &mut Walk) -> Option<(String, String)> {
-    let table = walk.pick_table(|_| true)?;
+    let table = walk.pick_any_table()?;
     let recent = Vec::from_iter(walk.present(table).ok()?.into_iter().rev().take(8));
     let first = walk.pick(&recent)?;
     let second = walk.pick(&recent)?;
+    // An event's type ends with its number.
     Some((walk.tables[table].name.clone(), format!("event_type ~ '-({first}|{second})$'")))
 }
 
+/// Updates a column that is not part of the event, which gives the rows new versions.
 pub fn update(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some((name, rows)) = pick_rows(walk) else { return Ok(false) };
-    walk.alter(&format!("UPDATE {name} SET note = {} WHERE {rows}", walk.step))
+    let Some((name, condition)) = pick_rows(walk) else { return Ok(false) };
+    walk.alter(&format!("UPDATE {name} SET note = {} WHERE {condition}", walk.step))
 }
 
 pub fn lock_rows(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some((name, rows)) = pick_rows(walk) else { return Ok(false) };
-    let sql = format!("SELECT FROM {name} WHERE {rows} FOR UPDATE");
+    let Some((name, condition)) = pick_rows(walk) else { return Ok(false) };
+    let sql = format!("SELECT FROM {name} WHERE {condition} FOR UPDATE");
     walk.note(&sql);
     leave_open(walk, Batch { sql, events: Vec::new() })
 }
