@@ -1,4 +1,10 @@
-//! Checks that each key ends on its newest event. Webhooks and NATS deduplicate; Kafka and RabbitMQ do not.
+//! Checks at each settle point of a chaos walk that every key has ended on its newest event, unless a documented
+//! exception exempts it. The walk's webhooks and NATS streams deduplicate; Kafka and RabbitMQ do not.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
+//! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
+//! configuration is deployed, and every event must be delivered or skipped. An *exposure* records that events may be
+//! read from a table or miss the slot, which exempts some from the checks of order or delivery.
 
 use time::OffsetDateTime;
 use tokio::time::Instant;
@@ -11,17 +17,17 @@ use crate::incomplete::ResentRecord;
 use crate::ledger::{Event, Outcome};
 use crate::walk::Walk;
 
-/// A section of the totals. It counts the old events on which a key was allowed to end.
+/// The section of the final report that counts the keys that were allowed to end on an old event.
 const EXEMPTIONS: &str = "exempt from the last-record check";
 
-/// A relay, a sink and a key.
+/// A relay's index, a sink's index and an ordering key.
 pub type KeyAtSink = (usize, usize, String);
 
 /// The record of a key that a sink has received last.
 pub struct LastRecord {
     /// The event's number in the ledger.
     pub event: usize,
-    /// The time of the request, if a resend has sent the record.
+    /// When the resend that sent this record was requested, or `None` for an ordinary delivery.
     pub resent_at: Option<OffsetDateTime>,
     /// The fault that may have held the record up while a later event arrived.
     pub delayed_by: Option<DelayCause>,
@@ -30,14 +36,16 @@ pub struct LastRecord {
 /// A key whose last record is not its newest event.
 struct StaleKey {
     relay: usize,
+    /// The number of the event that arrived last.
     last: usize,
+    /// The highest number among the events that have arrived.
     newest: usize,
-    /// Why the guarantees allow that.
+    /// Why the guarantees allow that, or `None` if it violates them.
     exemption: Option<&'static str>,
 }
 
 impl Walk<'_> {
-    /// Waits, because a relay may still be repeating events.
+    /// Fails if a key ends on an old event without an exemption. It waits first, because a relay may still be repeating events.
     pub fn check_last_records(&mut self) -> Result {
         self.await_resends()?;
         let deadline = Instant::now() + self.options.timeout;
@@ -51,9 +59,9 @@ impl Walk<'_> {
                 let events = [(stale.relay, stale.last), (stale.relay, stale.newest)];
                 return self.reject("rewound: a key ends on an old event", &events);
             }
-            self.attend(stale.relay, 1)?;
+            self.repair_relay(stale.relay)?;
             pause(500);
-            self.consume(true)?;
+            self.read_all_deliveries()?;
         };
 
         self.totals.add("walks", "last records checked", self.last_records.len());
@@ -71,13 +79,14 @@ impl Walk<'_> {
             let newest = self.newest[key];
             if record.event != newest {
                 let exemption = self.exemption(key, record, &self.events[newest])?;
-                stale_keys.push(StaleKey { relay: key.0, last: record.event, newest, exemption });
+                let &(relay, _, _) = key;
+                stale_keys.push(StaleKey { relay, last: record.event, newest, exemption });
             }
         }
         Ok(stale_keys)
     }
 
-    /// Why a key may end on `record` although the sink has received `newest`.
+    /// Returns why a key may end on `record` although the sink has received `newest`, or `None` if it may not.
     fn exemption(
         &self,
         &(relay, sink, _): &KeyAtSink,
@@ -95,6 +104,7 @@ impl Walk<'_> {
             return Ok(exemption);
         }
 
+        // An event without a table is a logical message, which only the slot can repeat.
         let Some(table) = newest.source else {
             let streams_without_gap =
                 self.relays[relay].exposed.is_none() && !self.relays[relay].polls;
@@ -106,6 +116,7 @@ impl Walk<'_> {
             return Ok(Some("the newest row was deleted"));
         }
 
+        // A resend may leave a key on an old event if the relay reports it as incomplete.
         let Some(asked_at) = record.resent_at else { return Ok(None) };
         let destination = &self.destinations[sink].name_in_status();
         let resent = ResentRecord { table, key: &last.key, destination, asked_at };
@@ -126,8 +137,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A deduplication ID covers the table's name. A receiver therefore accepts the repeat of an event that it got before a rename,
-    /// and discards the repeats of later events.
+    /// Exempts the repeat of an event from before its table was renamed. A deduplication ID includes the table's name, so
+    /// a receiver accepts that repeat, but discards the repeats of later events.
     fn exemption_of_renamed_table(
         &self,
         relay: usize,
@@ -143,6 +154,7 @@ impl Walk<'_> {
             .then_some("a rename changed the deduplication ID of a repeated event")
     }
 
+    /// Exempts a key whose events were divided between two sinks by a change of the route.
     fn exemption_of_moved_route(
         &self,
         relay: usize,
@@ -150,21 +162,22 @@ impl Walk<'_> {
         last: &Event,
         newest: &Event,
     ) -> Option<&'static str> {
-        let newest_duty = newest.duties.get(&relay)?;
-        if newest_duty.deliveries.iter().any(|&other| other != sink) {
+        let newest_obligation = newest.duties.get(&relay)?;
+        if newest_obligation.deliveries.iter().any(|&other| other != sink) {
             return Some("the rest of the key went to another sink");
         }
 
         // A receiver that deduplicates accepts only the repeats that first went to the other sink.
         let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
-        let last_duty = last.duties.get(&relay)?;
+        let last_obligation = last.duties.get(&relay)?;
         let first_went_to_other_sink =
-            last_duty.resends == 0 && last_duty.deliveries.first() != Some(&sink);
+            last_obligation.resends == 0 && last_obligation.deliveries.first() != Some(&sink);
         (deduplicates && first_went_to_other_sink)
             .then_some("a route moved to a receiver that deduplicates")
     }
 }
 
+/// Returns an exemption that follows from the two events themselves, whichever sink received them.
 fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'static str> {
     if last.outcome != Outcome::Committed || newest.outcome != Outcome::Committed {
         return Some("a failover undid a commit");
@@ -172,8 +185,8 @@ fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'s
     if !newest.duties.contains_key(&relay) {
         return Some("the newest row was deleted before `init` added its table");
     }
-    if let Some(duty) = last.duties.get(&relay)
-        && let Some(reason) = duty.may_be_late.or(duty.may_be_lost)
+    if let Some(obligation) = last.duties.get(&relay)
+        && let Some(reason) = obligation.may_be_late.or(obligation.may_be_lost)
     {
         return Some(reason);
     }

@@ -1,4 +1,7 @@
-//! No payload may reach a log, an alert, a span or an open endpoint.
+//! Checks that no payload reaches a log, an alert, a span or an unauthenticated endpoint during a chaos walk. Every
+//! payload contains a marker, for which the check searches.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index.
 
 use std::fs;
 
@@ -10,15 +13,20 @@ use crate::walk::Walk;
 
 const OPEN_ENDPOINTS: [&str; 4] = ["/status", "/alerts", "/readyz?verbose", "/metrics"];
 
-/// A trigger can raise any SQLSTATE, also one whose usual message is harmless.
+/// The SQLSTATEs that the test's trigger raises. A trigger can raise any, also one whose usual message has no row data.
+/// These are `raise_exception`, `check_violation`, `insufficient_privilege`, `lock_not_available` and `serialization_failure`.
 const SQLSTATES: [&str; 5] = ["P0001", "23514", "42501", "55P03", "40001"];
 
 impl Walk<'_> {
     pub fn check_leaks(&mut self) -> Result {
+        // Each output is a pair of its origin and its content.
         let mut outputs = Vec::new();
         for instance in self.relays.iter().flat_map(|it| &it.instances) {
-            let bodies = OPEN_ENDPOINTS.iter().filter_map(|path| Some((path, instance.get(path)?)));
-            outputs.extend(bodies.map(|(path, body)| ((*path).to_owned(), body.into_bytes())));
+            for path in OPEN_ENDPOINTS {
+                if let Some(body) = instance.get(path) {
+                    outputs.push((path.to_owned(), body.into_bytes()));
+                }
+            }
         }
         for path in fs::read_dir(&self.logs)?.flatten().map(|it| it.path()) {
             if path.to_string_lossy().ends_with("-run.log") {
@@ -28,6 +36,7 @@ impl Walk<'_> {
         let spans = std::mem::take(&mut *self.collector.requests.lock());
         self.totals.add("walks", "span exports", spans.len());
         outputs.extend(spans.iter().map(|it| ("a span".to_owned(), it.body().to_vec())));
+
         for (name, output) in outputs {
             if let Some(line) =
                 String::from_utf8_lossy(&output).lines().find(|it| it.contains(MARKER))
@@ -39,7 +48,8 @@ impl Walk<'_> {
     }
 }
 
-/// For two seconds, a constraint or a trigger rejects the relay's moves, marks and deletions with a message that quotes the row.
+/// This action makes PostgreSQL quote rows in its errors. For two seconds, a constraint or a trigger rejects the relay's
+/// writes to the first table: moves of scheduled events, marks and deletions. Returns whether the action was possible.
 pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.has_schedule() {
         return Ok(false);
@@ -47,6 +57,8 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.end_all_faults()?;
     let name = walk.tables[0].name.clone();
     let sqlstate = walk.pick(&SQLSTATES).unwrap_or_default();
+
+    // Each pair is the SQL that adds the fault and the SQL that removes it. The constraint's cast fails, quoting the payload.
     let constraint = (
         format!(
             "ALTER TABLE {name} ADD CONSTRAINT quoting CHECK (CASE current_user WHEN 'relay' THEN payload::int > 0 END) NOT VALID"
@@ -66,17 +78,20 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     if !walk.alter(add)? {
         return Ok(false);
     }
+
     walk.write_to(Some(0), Kind::Plain, 2)?;
-    super::actions::scheduling::schedule(walk, 0)?;
+    let ignored_relay = 0;
+    super::actions::scheduling::schedule(walk, ignored_relay)?;
     walk.release_scheduled()?;
     for _ in 0..4 {
         pause(500);
         walk.check_leaks()?;
     }
+
+    // Remove the fault, and release the scheduled rows that failed permanently. Lock timeouts are retried.
     while !walk.alter(remove)? {}
-    while !walk
-        .alter(&format!("UPDATE {SCHEDULE} SET error = NULL WHERE schedule_retry_at IS NULL"))?
-    {
-    }
+    let clear_errors =
+        format!("UPDATE {SCHEDULE} SET error = NULL WHERE schedule_retry_at IS NULL");
+    while !walk.alter(&clear_errors)? {}
     Ok(true)
 }

@@ -1,8 +1,13 @@
-//! The harness's own record of events, of what each relay owes, and of the documented exemptions.
+//! Defines the *ledger*: the chaos test's own list of the events that it has written, of each relay's obligation to
+//! deliver them, and of the documented exemptions from delivery or order.
+//!
+//! A *walk* is one seeded run of random actions. At a *settle point*, all faults end, the current configuration is
+//! deployed, and every event must be delivered or skipped. Each *generation* of the configuration can deliver the
+//! events that the previous one could not.
 
 use std::collections::BTreeMap;
 
-/// Part of every payload, so that a leak can be found.
+/// Every payload contains this text, so that a leak into a log can be found.
 pub const MARKER: &str = "confidential";
 
 /// An index into the walk's tables, or `None` for logical messages.
@@ -13,75 +18,84 @@ pub enum Kind {
     Plain,
     NullPayload,
     NullKey,
-    /// Inserted and deleted in one transaction.
+    /// The row is inserted and deleted in one transaction.
     Deleted,
+    /// The event is a logical decoding message, and has no row.
     Message,
-    /// Written to the schedule table, with a key of its own.
+    /// The event is written to the schedule table, with a key of its own.
     Scheduled,
-    /// Has no route until the configuration passes this generation.
+    /// The event has no route until the configuration passes this generation.
     Unrouted(usize),
-    /// Exceeds `max_event_size` until the configuration passes this generation.
+    /// The event exceeds `max_event_size` until the configuration passes this generation.
     Oversized(usize),
-    /// Violates its JSON Schema until the configuration passes this generation, and is then sent as an Avro string.
+    /// The event violates its JSON Schema until the configuration passes this generation, and is then sent as an Avro string.
     Invalid(usize),
-    /// Fits only this version of the Avro schema in the registry.
+    /// The event matches only this version of the Avro schema in the registry.
     Versioned(u32),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outcome {
-    /// Still open, rolled back, cancelled, or scheduled for after the walk.
+    /// The event's transaction is open or rolled back, or the event is cancelled or scheduled for after the walk.
     Uncommitted,
     Committed,
     LostInFailover,
 }
 
 pub struct Event {
-    /// Index in the ledger. Writers serialize per key, so this is also the order within a key.
+    /// The index in the ledger. Only one transaction at a time writes to a key, so this is also the order within a key.
     pub number: usize,
     pub id: String,
     pub source: Source,
     pub key: String,
     pub kind: Kind,
+    /// Whether the row has a value in the order column `seq`.
     pub has_sequence: bool,
-    /// Its sequence hands out blocks to sessions, so the values do not follow insertion order.
+    /// Whether that sequence has a `CACHE`, so that its values do not follow insertion order.
     pub has_cached_sequence: bool,
     pub outcome: Outcome,
-    /// A lower bound of `deliver_at`, once that is within the walk.
+    /// A lower bound of a scheduled event's `deliver_at`, once that is within the walk.
     pub due: Option<time::OffsetDateTime>,
+    /// What has happened to the event, for the report of a failure.
     pub history: Vec<String>,
-    /// By relay.
+    /// The obligations to deliver this event, by relay index.
     pub duties: BTreeMap<usize, Duty>,
 }
 
 /// One relay's obligation to deliver one event.
 #[derive(Debug, Default)]
 pub struct Duty {
+    /// Why the event need not arrive, if it is exempt from delivery.
     pub may_be_lost: Option<&'static str>,
+    /// Why later events of its key may overtake it, if it is exempt from order.
     pub may_be_late: Option<&'static str>,
+    /// Whether the walk has run `parked skip`, which may have failed.
     pub skip_requested: bool,
+    /// Whether the parked table has shown that the requested skip took effect.
     pub skipped: bool,
     pub was_parked: bool,
+    /// Whether the first delivery followed a later event of its key.
     pub was_late: bool,
     pub is_dead_letter: bool,
-    /// The sink of each delivery.
+    /// The sink's index for each delivery.
     pub deliveries: Vec<usize>,
-    /// How many of the deliveries `resend` asked for.
+    /// How many of the deliveries came from a resend.
     pub resends: usize,
 }
 
-/// How a source departs from uninterrupted streaming, until the next settle point.
+/// How a source departs from uninterrupted streaming, until the next settle point. Each variant allows the exemptions
+/// of those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposure {
     /// Rows may be read from the table, but the slot still receives every event.
     TableRead,
     /// Events do not reach the slot.
     Gap,
-    /// Those of one inheritance child do not, while the rest of its table streams until the relay notices.
+    /// The events of one inheritance child miss the slot, while the rest of its table streams until the relay notices.
     ChildGap,
 }
 
-/// Above 8 KiB, because smaller values never make an event undeliverable.
+/// Returns the `max_event_size` of a generation. It is above 8 KiB, because smaller values never make an event undeliverable.
 pub fn size_limit(generation: usize) -> usize {
     (10 + generation) * 1024
 }
@@ -93,7 +107,8 @@ impl Duty {
 }
 
 impl Event {
-    /// Identifies the event in tables, in `pgoutbox.parked` and at the brokers.
+    /// Returns `<prefix>-<number>`, which identifies the event in tables, in `pgoutbox.parked` and at the brokers. The
+    /// prefix selects the route.
     pub fn event_type(&self) -> String {
         match self.kind {
             Kind::Unrouted(generation) => format!("new{generation}-{}", self.number),
@@ -119,16 +134,21 @@ impl Event {
         }
     }
 
-    /// The message's value.
+    /// Returns the bytes that a sink must receive for this event.
     pub fn value(&self) -> Vec<u8> {
-        if let Kind::Versioned(id) = self.kind {
-            let text = format!("{MARKER}{}", self.number);
-            return [&[0], &id.to_be_bytes()[..], &[text.len() as u8 * 2], text.as_bytes()]
-                .concat();
+        // Avro encodes a string's length as a zigzag varint, which is one byte for these short strings.
+        let avro_string = |text: String| [&[text.len() as u8 * 2][..], text.as_bytes()].concat();
+        match self.kind {
+            Kind::Versioned(schema_id) => {
+                // Confluent's framing is a zero byte and the schema ID, which equals the version here.
+                let mut value = vec![0];
+                value.extend(schema_id.to_be_bytes());
+                value.extend(avro_string(format!("{MARKER}{}", self.number)));
+                value
+            }
+            Kind::Invalid(_) => avro_string(self.payload()),
+            _ => self.payload().into_bytes(),
         }
-        let payload = self.payload();
-        let avro_length = matches!(self.kind, Kind::Invalid(_)).then(|| payload.len() as u8 * 2);
-        avro_length.into_iter().chain(payload.bytes()).collect()
     }
 
     pub fn has_row(&self) -> bool {
@@ -136,30 +156,33 @@ impl Event {
     }
 
     pub fn is_undeliverable(&self, generation: usize) -> bool {
-        matches!(self.kind, Kind::Unrouted(it) | Kind::Oversized(it) | Kind::Invalid(it) if it == generation)
+        matches!(self.kind, Kind::Unrouted(written_in) | Kind::Oversized(written_in) | Kind::Invalid(written_in) if written_in == generation)
     }
 
     pub fn is_pending(&self, relay: usize) -> bool {
         self.outcome == Outcome::Committed && self.duties.get(&relay).is_some_and(Duty::is_pending)
     }
 
-    /// Applies the documented limits. A row is never exempt from delivery.
+    /// Grants a pending event the exemptions that the documentation allows under `exposure`. An event that has a row is
+    /// never exempt from delivery.
     pub fn expose(&mut self, relay: usize, exposure: Exposure) {
         let has_row = self.has_row();
-        let Some(duty) = self.duties.get_mut(&relay).filter(|duty| duty.is_pending()) else {
+        let Some(obligation) =
+            self.duties.get_mut(&relay).filter(|obligation| obligation.is_pending())
+        else {
             return;
         };
         if !has_row && exposure >= Exposure::Gap {
-            duty.may_be_lost = Some("deleted row or message in a gap or while polling");
+            obligation.may_be_lost = Some("deleted row or message in a gap or while polling");
         }
         if self.kind == Kind::Deleted {
-            duty.may_be_late = Some("deleted row overtaken by a table read");
+            obligation.may_be_late = Some("deleted row overtaken by a table read");
         } else if has_row && !self.has_sequence {
-            duty.may_be_late = Some("table read without a sequence");
+            obligation.may_be_late = Some("table read without a sequence");
         } else if has_row && self.has_cached_sequence {
-            duty.may_be_late = Some("table read with a sequence cache");
+            obligation.may_be_late = Some("table read with a sequence cache");
         } else if exposure == Exposure::ChildGap {
-            duty.may_be_late = Some("table with an unpublished inheritance child");
+            obligation.may_be_late = Some("table with an unpublished inheritance child");
         }
     }
 

@@ -1,4 +1,6 @@
-//! Seeded random walks over the real binary, PostgreSQL and every kind of sink. See docs/internals/fault-testing.md.
+//! Runs the chaos test against the real binary, PostgreSQL and every kind of sink. See docs/internals/fault-testing.md.
+//!
+//! Each seed gives one *walk*: a random sequence of faults, writes and commands, with checks of the guarantees in between.
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 
@@ -42,9 +44,12 @@ use postgres::Templates;
 use report::Totals;
 
 fn main() -> Result<ExitCode> {
+    // Prove that the checks can fail, before relying on them.
     self_check::run();
     let options = Options::from_env()?;
+    // Each walk copies one of these PostgreSQL clusters.
     let templates = Templates::create()?;
+
     let started = Instant::now();
     let seeds = Mutex::new(options.seeds.iter());
     let next_seed = || seeds.lock().next().copied();
@@ -62,6 +67,7 @@ fn main() -> Result<ExitCode> {
             });
         }
     });
+
     let mut failed = failed.into_inner();
     failed.sort_unstable();
     totals.lock().print();

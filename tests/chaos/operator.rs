@@ -1,4 +1,10 @@
-//! The operator, who runs the fixes that pgoutbox prints and waits for the relays to settle.
+//! Plays the operator in a chaos walk: it runs the fixes that pgoutbox prints, and waits until the relays have delivered.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. At a *settle
+//! point*, all faults end, the current configuration is deployed, and every event must be delivered or skipped. An
+//! *exposure* records that events may be read from a table or miss the slot, which exempts some from the checks of
+//! order or delivery. Without a table, it applies to all events. Each *generation* of the configuration can deliver the
+//! events that the previous one could not.
 
 use std::time::Duration;
 
@@ -12,22 +18,28 @@ use crate::ledger::{Duty, Exposure, Kind, Outcome};
 use crate::relay::Instance;
 use crate::walk::Walk;
 
-/// Milliseconds for a command that no fault obstructs.
+/// This timeout lets any command finish that no fault obstructs.
 pub const UNINTERRUPTED: u64 = 60_000;
 
+/// While the operator waits for a relay, it runs `pgoutbox check` once in this many rounds of repairs.
+const ROUNDS_PER_CHECK: u64 = 5;
+
+/// Returns the gaps that a relay's status reports, in any of the three fields that can have them.
 fn gaps(status: &Value) -> Vec<&Value> {
     let tables =
         [&status["gaps"], &status["monitor"]["gaps"]].into_iter().filter_map(Value::as_array);
     tables.flatten().chain([&status["publication_gap"]]).filter(|gap| !gap.is_null()).collect()
 }
 
-/// Each `ALTER PUBLICATION` in `text`. Those between `BEGIN` and `COMMIT` stay together, and so run as one transaction.
+/// Extracts each `ALTER PUBLICATION` from `text`. Those between `BEGIN` and `COMMIT` stay together, and so run as one
+/// transaction.
 fn publication_fixes(mut text: &str) -> Vec<&str> {
     let mut fixes = Vec::new();
     while let Some(start) = text.find("ALTER PUBLICATION") {
-        let end = if text[..start].ends_with("BEGIN; ") { "; COMMIT" } else { ";" };
+        let terminator = if text[..start].ends_with("BEGIN; ") { "; COMMIT" } else { ";" };
+        // The SQL ends at the closing backtick or at the end of the line, at the latest.
         let span = text[start..].split(['`', '\n']).next().unwrap_or_default();
-        let fix = span.split(end).next().unwrap_or_default();
+        let fix = span.split(terminator).next().unwrap_or_default();
         fixes.push(fix);
         text = &text[start + fix.len()..];
     }
@@ -38,8 +50,9 @@ impl Walk<'_> {
     /// Runs `init` until it succeeds. Faults may obstruct or interrupt the first attempt.
     pub fn init(&mut self, relay: usize, flags: &[&str]) -> Result {
         let args = [&["init"], flags].concat();
-        let limit = if self.step == 0 { UNINTERRUPTED } else { self.command_limit() };
-        let mut output = self.cli(relay, &args, limit)?;
+        // Step 0 is the walk's setup.
+        let timeout_ms = if self.step == 0 { UNINTERRUPTED } else { self.command_limit() };
+        let mut output = self.cli(relay, &args, timeout_ms)?;
         for attempt in 0..5 {
             if output.code == Some(0) {
                 // An interrupted `init` can also leave the slot to `run`, which polls until then.
@@ -48,6 +61,7 @@ impl Walk<'_> {
                 }
                 return Ok(());
             }
+
             self.end_all_faults()?;
             if output.code.is_some() && output.text.contains("pgoutbox recover") {
                 self.recover(relay, UNINTERRUPTED)?;
@@ -58,65 +72,70 @@ impl Walk<'_> {
         Err(format!("stuck: init keeps failing (r{relay})\n{}", output.text).into())
     }
 
-    /// Runs `init` for tables that are new to a relay, and records which existing rows it owes.
-    pub fn register(&mut self, relay: usize, tables: &[usize], send: bool) -> Result {
+    /// Runs `init` for tables that are new to a relay, and records which existing rows it must deliver.
+    pub fn register(&mut self, relay: usize, tables: &[usize], sends_existing: bool) -> Result {
         let existing = self.events.iter().filter(|it| it.outcome == Outcome::Committed);
         let existing: Vec<_> = existing.map(|event| event.number).collect();
-        self.init(relay, &["--existing", if send { "send" } else { "skip" }])?;
+        self.init(relay, &["--existing", if sends_existing { "send" } else { "skip" }])?;
+
         for &table in tables {
             let present = self.present(table)?;
             for &number in &existing {
                 let event = &mut self.events[number];
+                // Only the events whose rows still exist can be delivered.
                 if event.source == Some(table) {
                     event.duties.remove(&relay);
                 }
                 if present.contains(&number) {
-                    let may_be_lost = (!send).then_some("row existed at `init --existing skip`");
+                    let may_be_lost =
+                        (!sends_existing).then_some("row existed at `init --existing skip`");
                     event.duties.insert(relay, Duty { may_be_lost, ..Duty::default() });
                 }
             }
-            // A backfill may precede the slot, and an outgoing instance ignores a new table.
-            if send || !self.relays[relay].instances.is_empty() {
+            // A backfill may precede the slot, and an instance with the previous configuration ignores a new table.
+            if sends_existing || !self.relays[relay].instances.is_empty() {
                 self.expose(relay, Some(table), Exposure::Gap);
             }
         }
+
         // The old binary creates its slot only after the backfill.
-        if send && self.runs_old_binary {
+        if sends_existing && self.runs_old_binary {
             self.expose(relay, None, Exposure::Gap);
         }
         Ok(())
     }
 
-    /// A time limit that interrupts some commands, and any that a fault blocks.
+    /// Returns a timeout that interrupts some commands, and any that a fault blocks.
     pub fn command_limit(&mut self) -> u64 {
         if self.rng.random_bool(0.3) { self.rng.random_range(20..250) } else { 3000 }
     }
 
-    pub fn recover(&mut self, relay: usize, limit: u64) -> Result {
+    pub fn recover(&mut self, relay: usize, timeout_ms: u64) -> Result {
         self.expose(relay, None, Exposure::TableRead);
-        self.cli(relay, &["recover"], limit).map(drop)
+        self.cli(relay, &["recover"], timeout_ms).map(drop)
     }
 
-    /// The problems and fixes that a relay reports in its status, or reported when it exited.
+    /// Returns the problems and fixes that a relay reported when it exited, and a line for each one in its status.
     pub fn complaints(&self, relay: usize) -> String {
         let mut text = self.relays[relay].exit_message.clone();
         for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
             for report in gaps(&status).into_iter().chain([&status]) {
                 let fields =
                     ["state", "table", "reason", "fix"].map(|field| report[field].as_str());
-                text +=
-                    &format!("\n{}", fields.into_iter().flatten().collect::<Vec<_>>().join(": "));
+                let line = fields.into_iter().flatten().collect::<Vec<_>>().join(": ");
+                text += &format!("\n{line}");
             }
         }
         text
     }
 
-    /// Applies the fixes that a relay reports, and those in `findings`.
-    pub fn apply_fixes(&mut self, relay: usize, findings: &str) -> Result {
-        let text = format!("{}\n{findings}", self.complaints(relay));
+    /// Applies the fixes that a relay reports, and those in the text `additional_fixes`.
+    pub fn apply_fixes(&mut self, relay: usize, additional_fixes: &str) -> Result {
+        let text = format!("{}\n{additional_fixes}", self.complaints(relay));
         self.relays[relay].exit_message.clear();
-        let limit = if self.faults.is_empty() { UNINTERRUPTED } else { 2000 };
+        let timeout_ms = if self.faults.is_empty() { UNINTERRUPTED } else { 2000 };
         let is_halted = text.contains("\nhalted");
+
         for statements in publication_fixes(&text) {
             // The fix may be a repeat or out of date. If it is needed, it is reported again.
             self.alter(statements).ok();
@@ -128,15 +147,16 @@ impl Walk<'_> {
             return self.restart(relay);
         }
         if text.contains("pgoutbox recover") {
-            self.recover(relay, limit)?;
+            self.recover(relay, timeout_ms)?;
         }
         if text.contains("pgoutbox init") {
-            self.cli(relay, &["init"], limit)?;
+            self.cli(relay, &["init"], timeout_ms)?;
         }
         // A halted relay may take a minute to retry.
         if is_halted { self.restart(relay) } else { Ok(()) }
     }
 
+    /// Runs `pgoutbox check`, and returns the fixes of its findings, separated by newlines.
     fn findings(&mut self, relay: usize) -> Result<String> {
         let output = self.cli(relay, &["check", "--json"], UNINTERRUPTED)?;
         let findings: Vec<Value> =
@@ -144,15 +164,17 @@ impl Walk<'_> {
         Ok(findings.iter().filter_map(|it| it["fix"].as_str()).collect::<Vec<_>>().join("\n"))
     }
 
+    /// Returns whether every shard is streaming, has an active slot unless it polls, and is known to have no gap.
     fn is_healthy(&self, relay: usize) -> Result<bool> {
         for shard in self.relays[relay].set() {
             let Some((_, status)) = self.relays[relay].streaming(shard) else { return Ok(false) };
-            let slot = format!(
+            let active_slot_sql = format!(
                 "SELECT 1 FROM pg_replication_slots \
                  WHERE slot_name = '{}' AND active AND confirmed_flush_lsn IS NOT NULL",
                 shard.name(relay)
             );
-            let has_source = self.relays[relay].polls || !self.sql.rows(&slot)?.is_empty();
+            let has_source =
+                self.relays[relay].polls || !self.sql.rows(&active_slot_sql)?.is_empty();
             if !has_source || status["monitor"].is_null() || !gaps(&status).is_empty() {
                 return Ok(false);
             }
@@ -163,14 +185,17 @@ impl Walk<'_> {
     /// Ends all faults, and deploys a configuration that can deliver every event.
     pub fn clear_obstacles(&mut self) -> Result {
         self.end_all_faults()?;
-        self.deploy_binary(false)?;
+        let use_old = false;
+        self.deploy_binary(use_old)?;
         if self.events.iter().any(|event| event.is_undeliverable(self.generation)) {
             self.generation += 1;
         }
+
         for relay in self.live_relays() {
             let config = self.config(relay);
-            let of = self.relays[relay].shards;
-            let is_outdated = |it: &Instance| it.shard.of == of && it.config != config;
+            let shard_count = self.relays[relay].shards;
+            let is_outdated =
+                |instance: &Instance| instance.shard.of == shard_count && instance.config != config;
             if self.relays[relay].instances.iter().any(is_outdated) {
                 self.stop(relay);
             }
@@ -180,12 +205,25 @@ impl Walk<'_> {
     }
 
     /// Starts missing instances, applies fixes and retries parked events.
-    pub fn attend(&mut self, relay: usize, visit: u64) -> Result {
+    pub fn repair_relay(&mut self, relay: usize) -> Result {
+        let first_round = 1;
+        self.attend(relay, first_round)
+    }
+
+    /// Does the work of [`Self::repair_relay`] in a loop whose rounds count from 1. Some rounds also apply the fixes
+    /// of `pgoutbox check`.
+    pub fn attend(&mut self, relay: usize, round: u64) -> Result {
         self.supervise(relay)?;
-        let findings = if visit.is_multiple_of(5) { self.findings(relay)? } else { String::new() };
-        self.apply_fixes(relay, &findings)?;
-        let has_parked = self.parked().unwrap_or_default().into_keys().any(|(by, number)| {
-            by == relay && !self.events[number].duties.get(&relay).is_some_and(|it| it.skipped)
+        let check_fixes = if round.is_multiple_of(ROUNDS_PER_CHECK) {
+            self.findings(relay)?
+        } else {
+            String::new()
+        };
+        self.apply_fixes(relay, &check_fixes)?;
+
+        let has_parked = self.parked().unwrap_or_default().into_keys().any(|(owner, number)| {
+            let obligation = self.events[number].duties.get(&relay);
+            owner == relay && !obligation.is_some_and(|obligation| obligation.skipped)
         });
         if has_parked && self.relays[relay].is_streaming() {
             self.cli(relay, &["parked", "retry", "--all"], UNINTERRUPTED)?;
@@ -201,11 +239,13 @@ impl Walk<'_> {
         for source in self.sources() {
             self.write_to(source, Kind::Plain, 1)?;
         }
+
         self.await_delivery()?;
         self.await_empty_schedule()?;
         self.require_readable_rows()?;
         self.check_last_records()?;
         self.check_leaks()?;
+
         for relay in &mut self.relays {
             relay.exposed = None;
             relay.exposed_tables.clear();
@@ -213,43 +253,48 @@ impl Walk<'_> {
         }
         self.settled_at = self.step;
         self.totals.add("walks", "settle points", 1);
-        self.consume(true)?;
+        self.read_all_deliveries()?;
         self.check_receipts()
     }
 
+    /// Waits until no event is pending and all relays are healthy, and repairs them at growing intervals. Fails if the
+    /// number of pending events stops falling for too long.
     pub fn await_delivery(&mut self) -> Result {
-        let mut progressed = Instant::now();
-        let mut fewest = usize::MAX;
-        let mut next_visit = progressed + Duration::from_millis(500);
-        let mut visits = 0;
+        let mut last_progress = Instant::now();
+        let mut fewest_pending = usize::MAX;
+        let mut next_repair = last_progress + Duration::from_millis(500);
+        let mut round = 0;
         loop {
             pause(150);
             self.check()?;
             let pending = self.pending();
             let mut waiting = Vec::new();
             for relay in self.live_relays() {
-                if pending.iter().any(|owed| owed.0 == relay) || !self.is_healthy(relay)? {
+                if pending.iter().any(|&(owner, _)| owner == relay) || !self.is_healthy(relay)? {
                     waiting.push(relay);
                 }
             }
             let Some(&first) = waiting.first() else { return Ok(()) };
-            if pending.len() < fewest {
-                progressed = Instant::now();
-                fewest = pending.len();
-            } else if progressed.elapsed() > self.options.timeout {
+
+            if pending.len() < fewest_pending {
+                last_progress = Instant::now();
+                fewest_pending = pending.len();
+            } else if last_progress.elapsed() > self.options.timeout {
                 return self.reject_unsettled(first);
             }
-            if Instant::now() < next_visit {
+
+            if Instant::now() < next_repair {
                 continue;
             }
-            visits += 1;
+            round += 1;
             for relay in waiting {
-                self.attend(relay, visits)?;
+                self.attend(relay, round)?;
             }
-            next_visit = Instant::now() + Duration::from_millis(500 + 500 * visits);
+            next_repair = Instant::now() + Duration::from_millis(500 + 500 * round);
         }
     }
 
+    /// Always fails, and includes the history of the pending events if there are any.
     fn reject_unsettled(&mut self, relay: usize) -> Result {
         self.supervise(relay)?;
         let what = if self.is_healthy(relay)? {

@@ -1,4 +1,7 @@
-//! The `CHAOS_*` environment variables.
+//! Reads the chaos test's options from the `CHAOS_*` environment variables.
+//!
+//! A *walk* is one seeded run of random actions. At a *settle point*, all faults end, the current configuration is
+//! deployed, and every event must be delivered or skipped.
 
 use std::path::{PathBuf, absolute};
 use std::time::Duration;
@@ -9,13 +12,16 @@ use crate::database::Database;
 
 pub struct Options {
     pub seeds: Vec<u64>,
+    /// How many walks run concurrently.
     pub jobs: u64,
     pub actions: u64,
+    /// The text of `CHAOS_FAULTS`, for the command that repeats a failed walk.
     pub faults: String,
     pub enabled: Vec<&'static Action>,
-    /// `None` lets each seed choose.
+    /// The database settings of all walks. `None` lets each seed choose.
     pub database: Option<Database>,
     pub binary: PathBuf,
+    /// An earlier release to upgrade from and roll back to.
     pub old_binary: Option<PathBuf>,
     pub logs: PathBuf,
     /// How long a settle point waits without progress.
@@ -36,7 +42,7 @@ impl Options {
             actions: positive("CHAOS_ACTIONS", "100")?,
             enabled: select(&faults)?,
             faults,
-            database: (database != "random").then(|| Database::parse(&database)).transpose()?,
+            database: if database == "random" { None } else { Some(Database::parse(&database)?) },
             binary: absolute(text("CHAOS_BIN", env!("CARGO_BIN_EXE_pgoutbox")))?,
             old_binary,
             logs: absolute(text("CHAOS_LOGS", "target/chaos"))?,
@@ -45,6 +51,7 @@ impl Options {
     }
 }
 
+/// Reads an environment variable. An empty one counts as not set.
 pub fn variable(name: &str) -> Result<String> {
     let value = std::env::var(name).ok().filter(|value| !value.is_empty());
     Ok(value.ok_or_else(|| format!("{name} is not set; run `make chaos`"))?)
@@ -71,6 +78,7 @@ fn parse_seeds(list: &str) -> Result<Vec<u64>> {
     Ok(seeds)
 }
 
+/// Selects actions by a comma-separated list of names, groups and `all`. An item that begins with `-` removes its actions.
 fn select(list: &str) -> Result<Vec<&'static Action>> {
     let mut selected: Vec<&Action> = Vec::new();
     for item in list.split(',') {
@@ -82,8 +90,10 @@ fn select(list: &str) -> Result<Vec<&'static Action>> {
             )
             .into());
         }
+
         selected.retain(|action| !matches(action));
-        if name == item {
+        let is_exclusion = item.starts_with('-');
+        if !is_exclusion {
             selected.extend(ACTIONS.iter().filter(matches));
         }
     }

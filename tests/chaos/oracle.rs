@@ -1,4 +1,11 @@
-//! Compares the ledger with the brokers, the outbox tables and `pgoutbox.parked`.
+//! Checks the delivery guarantees during a chaos walk, by comparing the ledger with the brokers, the outbox tables and
+//! `pgoutbox.parked`.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
+//! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
+//! configuration is deployed, and every event must be delivered or skipped. An *exposure* records that events may be
+//! read from a table or miss the slot, which exempts some from the checks of order or delivery. Without a table, it
+//! applies to all events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +22,22 @@ use crate::postgres::{LOCK_TIMEOUT, UNDEFINED_TABLE};
 use crate::resends::parse_request_time;
 use crate::walk::Walk;
 
-/// A section of the totals.
+/// The section of the final report that counts the checks that had to wait for the next step.
 const POSTPONED_CHECKS: &str = "postponed checks";
 
-/// A relay and an event number.
+/// A relay's index and an event's number.
 pub type Owed = (usize, usize);
 
 /// An event that first reached a sink after a later event of its key.
 struct Overtaking {
     owed: Owed,
     sink: usize,
+    /// The number of the later event.
     by: usize,
 }
 
-/// Why a check may wait for the next step after its query has failed with `error`. Any other error fails the walk.
+/// Returns why a check may wait for the next step after its query has failed with `error`, which includes the SQL.
+/// `None` means that the error fails the walk.
 pub fn postponement(error: &str) -> Option<&'static str> {
     if error.contains(LOCK_TIMEOUT) {
         Some("a lock timeout")
@@ -41,6 +50,7 @@ pub fn postponement(error: &str) -> Option<&'static str> {
 }
 
 impl Walk<'_> {
+    /// Returns the committed events that each live relay has yet to deliver.
     pub fn pending(&self) -> Vec<Owed> {
         let of_relay = |relay| {
             let events = self.events.iter().filter(move |event| event.is_pending(relay));
@@ -49,21 +59,23 @@ impl Walk<'_> {
         self.live_relays().into_iter().flat_map(of_relay).collect()
     }
 
-    /// Fails with the history of the given events, if there are any.
-    pub fn reject(&self, what: &str, events: &[Owed]) -> Result {
+    /// Fails with `message` unless `events` is empty. The error has the history of up to eight events of the first relay.
+    pub fn reject(&self, message: &str, events: &[Owed]) -> Result {
         let Some((relay, _)) = events.first() else { return Ok(()) };
-        let own: Vec<_> = events.iter().filter(|owed| owed.0 == *relay).collect();
-        let details: String = own.iter().take(8).map(|it| self.events[it.1].describe()).collect();
-        Err(format!("{what} (r{relay}, {} events){details}", own.len()).into())
+        let of_relay: Vec<_> = events.iter().filter(|(owner, _)| owner == relay).collect();
+        let details: String =
+            of_relay.iter().take(8).map(|(_, number)| self.events[*number].describe()).collect();
+        Err(format!("{message} (r{relay}, {} events){details}", of_relay.len()).into())
     }
 
     /// Checks everything that must hold after each step.
     pub fn check(&mut self) -> Result {
-        self.consume(false)?;
+        self.read_available_deliveries()?;
         self.check_deleted_rows()?;
         self.check_incomplete_lists()
     }
 
+    /// Fails if an undelivered event has lost its row, and is not parked with its payload.
     fn check_deleted_rows(&mut self) -> Result {
         // An event moves from its table to the parked table to the broker. Reading in that order
         // cannot miss one that is in transit.
@@ -87,13 +99,15 @@ impl Walk<'_> {
                 missing.extend(needed.into_iter().filter(|(_, number)| !present.contains(number)));
             }
         }
+
         let parked = self.parked();
         let Some(parked) = self.postpone_if_unreadable("deleted rows", parked)? else {
             return Ok(());
         };
-        missing.retain(|owed| parked.get(owed) != Some(&true));
+        let is_parked_with_payload = |event: &Owed| parked.get(event) == Some(&true);
+        missing.retain(|event| !is_parked_with_payload(event));
         if !missing.is_empty() {
-            self.consume(true)?;
+            self.read_all_deliveries()?;
         }
         missing.retain(|&(relay, number)| self.events[number].is_pending(relay));
         self.reject("deleted: rows were removed before delivery", &missing)
@@ -125,8 +139,10 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Returns the numbers of the events that have a row in the table, or in its schedule table.
     pub fn present(&self, table: usize) -> Result<BTreeSet<usize>> {
         let mut sql = format!("SELECT event_type FROM {}", self.tables[table].name);
+        // Only the first table has a schedule table, which `init` creates during step 0.
         if table == 0 && self.has_schedule() && self.step > 0 {
             sql += &format!(" UNION ALL SELECT event_type FROM {SCHEDULE}");
         }
@@ -134,35 +150,58 @@ impl Walk<'_> {
         Ok(rows.iter().filter_map(|row| Event::number_in(&row[0])).collect())
     }
 
-    /// Records skips, and returns for each parked event whether its payload is stored with it.
+    /// Records parking and skips in the ledger. Returns for each parked event whether its payload is stored with it.
     pub fn parked(&mut self) -> Result<BTreeMap<Owed, bool>> {
-        // An array's own text form would escape the quotes in a payload.
+        // The first number in a slot's name is the relay's index. The values are joined, because an array's own text form
+        // would escape the quotes in a payload.
         let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, \
                    array_to_string(column_values, ',') FROM pgoutbox.parked";
         let mut parked = BTreeMap::new();
         let now = self.now();
         for row in self.sql.rows(sql)? {
-            let (Ok(relay), Some(number)) = (row[0].parse(), Event::number_in(&row[1])) else {
+            let slot_number = &row[0];
+            let event_type = &row[1];
+            let state = &row[2];
+            let column_values = &row[3];
+            let (Ok(relay), Some(number)) = (slot_number.parse(), Event::number_in(event_type))
+            else {
                 continue;
             };
             let event = &mut self.events[number];
-            *parked.entry((relay, number)).or_default() |= row[3].contains(&event.payload());
-            let Some(duty) = event.duties.get_mut(&relay) else { continue };
-            let skipped = row[2] == "skipped" && duty.skip_requested;
-            if !duty.was_parked || skipped && !duty.skipped {
-                event.history.push(format!("{} by r{relay} {now}", row[2]));
+            let has_payload = parked.entry((relay, number)).or_insert(false);
+            if column_values.contains(&event.payload()) {
+                *has_payload = true;
             }
-            duty.was_parked = true;
-            duty.skipped |= skipped;
+
+            let Some(obligation) = event.duties.get_mut(&relay) else { continue };
+            let skipped = state == "skipped" && obligation.skip_requested;
+            if !obligation.was_parked || (skipped && !obligation.skipped) {
+                event.history.push(format!("{state} by r{relay} {now}"));
+            }
+            obligation.was_parked = true;
+            if skipped {
+                obligation.skipped = true;
+            }
         }
         Ok(parked)
     }
 
-    /// Records new deliveries and checks their order.
-    pub fn consume(&mut self, to_end: bool) -> Result {
+    /// Records and checks the deliveries that can be read without waiting.
+    pub fn read_available_deliveries(&mut self) -> Result {
+        let to_end = false;
+        self.read_deliveries(to_end)
+    }
+
+    /// Records and checks all deliveries that the brokers have acknowledged.
+    pub fn read_all_deliveries(&mut self) -> Result {
+        let to_end = true;
+        self.read_deliveries(to_end)
+    }
+
+    fn read_deliveries(&mut self, to_end: bool) -> Result {
         let mut suspects = Vec::new();
         let began = Instant::now();
-        // A record that arrived in time must be read before its fault is forgotten.
+        // A fault excuses late records only for a while. Those that arrived in that time must be read before it is forgotten.
         let to_end = to_end || self.delays.has_expired(began);
         for sink in 0..self.destinations.len() {
             for record in self.destinations[sink].read(to_end)? {
@@ -170,8 +209,10 @@ impl Walk<'_> {
             }
         }
         self.delays.remove_expired(began);
+
+        // Judging a suspect requires all its deliveries, also those to the other sink.
         if !suspects.is_empty() {
-            self.consume(true)?;
+            self.read_all_deliveries()?;
         }
         for Overtaking { owed: (relay, number), sink, by } in suspects {
             // After a route moved, this may be a duplicate of a delivery to the other sink.
@@ -185,6 +226,7 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Validates a record and adds it to the ledger. Returns an [`Overtaking`] if it is out of order without an exemption.
     fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
         let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
         let number = Event::number_in(header("eventtype")).filter(|&n| n < self.events.len());
@@ -193,7 +235,7 @@ impl Walk<'_> {
         else {
             return Err(format!("corrupted: unknown record {:?}", record.headers).into());
         };
-        let owed = (relay, number);
+        let relay_and_event = (relay, number);
         let resent_at = record
             .headers
             .get("pgoutbox-resent")
@@ -203,52 +245,66 @@ impl Walk<'_> {
         let verb = if resent { "resent" } else { "delivered" };
         let entry = format!("{verb} by r{relay} (process {process}) to sink {sink} {}", self.now());
         self.events[number].history.push(entry);
+
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {
             self.reject(
                 "phantom: an uncommitted, cancelled or pending event was delivered",
-                &[owed],
+                &[relay_and_event],
             )?;
         } else if event.due.is_some_and(|due| time::OffsetDateTime::now_utc() < due) {
-            self.reject("early: a scheduled event was delivered before its time", &[owed])?;
+            self.reject(
+                "early: a scheduled event was delivered before its time",
+                &[relay_and_event],
+            )?;
         } else if record.payload != event.value() || header("id") != event.id {
-            self.reject("corrupted: the payload or ID differs", &[owed])?;
-        } else if !resent && event.duties.get(&relay).is_some_and(|duty| duty.skipped) {
-            self.reject("unskipped: a skipped event was delivered", &[owed])?;
+            self.reject("corrupted: the payload or ID differs", &[relay_and_event])?;
+        } else if !resent && event.duties.get(&relay).is_some_and(|obligation| obligation.skipped) {
+            self.reject("unskipped: a skipped event was delivered", &[relay_and_event])?;
         } else if event.is_pending(relay)
             && event.duties[&relay].is_dead_letter
             && header("pgoutbox-target").is_empty()
         {
-            self.reject("rewound: a dead letter returned to its route", &[owed])?;
+            // A dead letter has that header, so this record is the original event.
+            self.reject("rewound: a dead letter returned to its route", &[relay_and_event])?;
         }
+
         let event = &mut self.events[number];
         let is_first = event.is_pending(relay);
-        let Some(duty) = event.duties.get_mut(&relay) else { return Ok(None) };
-        duty.deliveries.push(sink);
-        duty.resends += usize::from(resent);
-        if event.kind == Kind::NullKey || event.outcome != Outcome::Committed || duty.is_dead_letter
+        let Some(obligation) = event.duties.get_mut(&relay) else { return Ok(None) };
+        obligation.deliveries.push(sink);
+        if resent {
+            obligation.resends += 1;
+        }
+        // No order is guaranteed for these events.
+        if event.kind == Kind::NullKey
+            || event.outcome != Outcome::Committed
+            || obligation.is_dead_letter
         {
             return Ok(None);
         }
+
         let newest = self.newest.entry((relay, sink, event.key.clone())).or_default();
         *newest = number.max(*newest);
         let is_late = is_first && *newest > number;
-        duty.was_late |= is_late;
+        if is_late {
+            obligation.was_late = true;
+        }
 
         let arrival = Arrival { relay, sink, key: event.key.clone(), event: number, process };
         let delayed_by = self.delays.record(&arrival);
         let last_record = LastRecord { event: number, resent_at, delayed_by };
         self.last_records.insert((relay, sink, arrival.key), last_record);
 
-        Ok((is_late && duty.may_be_late.is_none()).then_some(Overtaking {
-            owed,
+        Ok((is_late && obligation.may_be_late.is_none()).then_some(Overtaking {
+            owed: relay_and_event,
             sink,
             by: *newest,
         }))
     }
 
-    /// Applies the documented limits to one table, or to all sources, until the next settle point.
-    /// Events that are already in the slot must still be delivered.
+    /// Records an exposure of one table, or of all sources for `None`, until the next settle point. Existing events get
+    /// only the exemptions of a table read, because those that are already in the slot must still be delivered.
     pub fn expose(&mut self, relay: usize, table: Option<usize>, exposure: Exposure) {
         let current = match table {
             Some(table) => self.relays[relay].exposed_tables.entry(table).or_insert(exposure),
@@ -260,7 +316,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Also exempts the events whose only copy was in the slot.
+    /// Records a gap for all sources, and exempts the events that existed only in the lost slot.
     pub fn record_slot_loss(&mut self, relay: usize) {
         self.expose(relay, None, Exposure::Gap);
         let parked = self.parked().unwrap_or_default();

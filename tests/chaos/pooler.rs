@@ -1,4 +1,5 @@
-//! PgBouncer in transaction mode. It connects through the proxy, so that network faults apply to its clients too.
+//! Runs PgBouncer in transaction mode for the chaos test. It reaches PostgreSQL through the test's proxy, so that
+//! network faults apply to its clients too.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -16,19 +17,20 @@ pub struct Pooler {
 }
 
 impl Pooler {
-    /// Runs as the owner of `cluster`, because PgBouncer refuses to run as root.
-    pub fn start(cluster: &Cluster, upstream: u16, logs: &Path) -> Result<Self> {
+    /// Starts PgBouncer and waits until it listens. It runs as the owner of `cluster`, because it refuses to run as root.
+    pub fn start(cluster: &Cluster, upstream_port: u16, log_dir: &Path) -> Result<Self> {
         let port = free_port();
         let settings = format!(
-            "[databases]\npostgres = host=127.0.0.1 port={upstream} user=relay\n[pgbouncer]\n\
+            "[databases]\npostgres = host=127.0.0.1 port={upstream_port} user=relay\n[pgbouncer]\n\
              listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
              pool_mode = transaction\nserver_round_robin = 1\nserver_login_retry = 0\n\
              default_pool_size = 50\nmax_client_conn = 500\n"
         );
         cluster.write("pgbouncer.ini", &settings);
+
         let mut command = cluster.as_owner(variable("PGBOUNCER")?);
         command.arg("pgbouncer.ini");
-        let mut process = Process::start(command, &logs.join("pgbouncer.log"));
+        let mut process = Process::start(command, &log_dir.join("pgbouncer.log"));
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             if !process.is_running() {
                 return Err("PgBouncer did not start; see pgbouncer.log".into());

@@ -1,4 +1,7 @@
-//! A walk's private PostgreSQL server. Its replacements listen on the same port.
+//! Runs the private PostgreSQL server of a chaos walk. After a failover, a restore or an upgrade, the new server
+//! listens on the same port.
+//!
+//! A *walk* is one seeded run of random actions.
 
 use std::fs;
 use std::ops::Deref;
@@ -21,9 +24,13 @@ logical_decoding_work_mem = 64kB\nmax_replication_slots = 20\nmax_connections = 
 /// The SQLSTATE `lock_not_available`.
 pub const LOCK_TIMEOUT: &str = "55P03";
 
+/// The SQLSTATE `deadlock_detected`.
+const DEADLOCK: &str = "40P01";
+
 /// The SQLSTATE `undefined_table`.
 pub const UNDEFINED_TABLE: &str = "42P01";
 
+/// The oldest or the newest supported major version of PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Version {
     Oldest,
@@ -37,6 +44,7 @@ impl Version {
     }
 }
 
+/// A blocking connection as the superuser.
 pub struct Session(Client);
 
 impl Session {
@@ -54,11 +62,17 @@ impl Session {
         Ok(rows.collect())
     }
 
-    /// Returns false after a lock timeout or deadlock.
+    /// Returns the text of a query's only value. NULL or no row gives an empty string.
+    pub fn value(&self, sql: &str) -> Result<String> {
+        let values = self.rows(sql)?.concat();
+        Ok(values.concat())
+    }
+
+    /// Runs `sql`. Returns true on success, and false after a lock timeout or a deadlock.
     pub fn attempt(&self, sql: &str) -> Result<bool> {
         match self.execute(sql) {
             Err(error)
-                if [LOCK_TIMEOUT, "40P01"].iter().any(|code| error.to_string().contains(code)) =>
+                if [LOCK_TIMEOUT, DEADLOCK].iter().any(|code| error.to_string().contains(code)) =>
             {
                 Ok(false)
             }
@@ -67,6 +81,7 @@ impl Session {
     }
 }
 
+/// The files of a PostgreSQL cluster, which need not be running.
 pub(crate) struct Cluster {
     files: PostgresFiles,
     pub version: Version,
@@ -90,7 +105,7 @@ impl Deref for Cluster {
     }
 }
 
-/// One cluster per version, because copying is much cheaper than `initdb`.
+/// Holds one cluster per [`Version`], in that order, for walks to copy. Copying is much cheaper than `initdb`.
 pub struct Templates([Cluster; 2]);
 
 impl Templates {
@@ -109,7 +124,7 @@ pub struct Server {
     pub cluster: Cluster,
     pub port: u16,
     log: PathBuf,
-    /// Statements for each new cluster.
+    /// The SQL that prepares the first cluster, and each one into which a dump is restored.
     setup: String,
 }
 
@@ -125,12 +140,13 @@ impl Server {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
     }
 
-    /// A session that gives up on a lock quickly, whatever the database's isolation level.
+    /// Connects with a short lock timeout and with READ COMMITTED, whatever the database's isolation level.
     pub fn connect(&self) -> Result<Session> {
         self.connect_with(r"-c lock_timeout=300 -c default_transaction_isolation=read\ committed")
     }
 
-    /// A session with the database's isolation level. A relay may block it for 1 s; the rest is for a loaded machine.
+    /// Connects with the database's isolation level. A relay may block the application for 1 s, and the rest of the lock
+    /// timeout allows for a busy machine.
     pub fn connect_as_application(&self) -> Result<Session> {
         self.connect_with("-c lock_timeout=2500")
     }
@@ -164,7 +180,7 @@ impl Server {
         self.connect()?.execute("SELECT pg_reload_conf()")
     }
 
-    /// `INT` is a fast shutdown; `QUIT` exits without a checkpoint.
+    /// Stops the server, and waits up to a minute. `INT` is a fast shutdown, and `QUIT` exits without a checkpoint.
     pub fn stop(&mut self, signal: Signal) {
         if let Some(mut process) = self.process.take() {
             process.send(signal);
@@ -182,18 +198,21 @@ impl Server {
         Ok(standby)
     }
 
+    /// Crashes the server, and starts `cluster` in its place.
     pub fn replace(&mut self, cluster: Cluster) -> Result<Session> {
         self.stop(Signal::QUIT);
         self.cluster = cluster;
         self.start()
     }
 
+    /// Dumps the database, replaces the server with `target`, and restores the dump there.
     pub fn restore_into(&mut self, target: Cluster) -> Result {
         try_run(target.tool("pg_dump").args(["-Fc", "--no-sync", "-f", "dump", &self.url()]))?;
         self.replace(target)?.execute(&self.setup)?;
         try_run(self.cluster.tool("pg_restore").args(["-d", &self.url(), "dump"])).map(drop)
     }
 
+    /// Runs `pg_upgrade` into `target`, which then replaces the server.
     pub fn upgrade_into(&mut self, target: Cluster) -> Result {
         self.connect()?.execute(CLEAR_COLUMN_OPTIONS)?;
         self.stop(Signal::INT);
