@@ -1,4 +1,8 @@
-//! Compares `audit`, `trace` and `wait` with the ledger.
+//! Checks during a chaos walk that the commands `audit`, `trace` and `wait` agree with the ledger.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
+//! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
+//! configuration is deployed, and every event must be delivered or skipped.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -11,31 +15,34 @@ use crate::operator::UNINTERRUPTED;
 use crate::table::Ids;
 use crate::walk::Walk;
 
-/// Events traced per relay and settle point.
+/// How many events are traced for each relay at a settle point.
 const SAMPLES: usize = 3;
 
 impl Walk<'_> {
-    /// For a settle point, when no event is owed.
+    /// Audits each relay, and traces a few of its events. This requires a settle point, when no event is pending.
     pub fn check_receipts(&mut self) -> Result {
         for relay in self.live_relays() {
             if !self.check_audit(relay)? {
                 continue;
             }
+
             let is_settled = |event: &&Event| {
-                let duty = event.duties.get(&relay);
+                let obligation = event.duties.get(&relay);
                 event.outcome == Outcome::Committed
-                    && duty.is_some_and(|it| it.skipped || !it.deliveries.is_empty())
+                    && obligation.is_some_and(|obligation| {
+                        obligation.skipped || !obligation.deliveries.is_empty()
+                    })
             };
             let settled: Vec<_> =
                 self.events.iter().filter(is_settled).map(|it| it.number).collect();
-            // The number of draws depends on timing, and must not change the walk.
+            // This uses a separate generator, because the number of draws depends on timing and must not change the walk.
             let mut rng = StdRng::seed_from_u64(settled.len() as u64);
             let sampled = settled.iter().choose_multiple(&mut rng, SAMPLES - 1);
-            // The newest one was written at this settle point.
+            // The newest event is always traced. It was written at this settle point, so no fault can have lost its receipt.
             for &number in sampled.into_iter().chain(settled.last()) {
-                let is_recent =
+                let must_have_receipt =
                     Some(&number) == settled.last() && self.options.old_binary.is_none();
-                self.check_trace(relay, number, is_recent)?;
+                self.check_trace(relay, number, must_have_receipt)?;
             }
         }
         Ok(())
@@ -57,6 +64,7 @@ impl Walk<'_> {
             )
             .into());
         }
+
         // An upgraded relay stores receipts only after `init` and its next start. Nor does `init` enable them beside another
         // publication of all tables.
         if (self.options.old_binary.is_some() || self.scenario.database.all_tables)
@@ -64,6 +72,7 @@ impl Walk<'_> {
         {
             return Ok(false);
         }
+
         let audit = self.json(relay, &["audit", "--json"])?;
         if audit["unaccounted"] != Value::Array(Vec::new()) {
             return Err(format!(
@@ -71,20 +80,18 @@ impl Walk<'_> {
             )
             .into());
         }
-        self.totals.add(
-            "receipts",
-            "rows audited",
-            audit["compared"].as_u64().unwrap_or(0).try_into()?,
-        );
+        let audited_rows = audit["compared"].as_u64().unwrap_or(0).try_into()?;
+        self.totals.add("receipts", "rows audited", audited_rows);
         Ok(true)
     }
 
-    /// Whether an event's row would be reported if it had not been sent. The relay must be stopped, because this hides its
-    /// receipts for a moment.
+    /// Returns whether the audit would report an event's row if it had no receipt. The relay must be stopped, because
+    /// this hides its receipts for a moment.
     pub fn needs_receipt(&mut self, relay: usize, number: usize) -> Result<bool> {
-        if self.sql.rows("SELECT to_regclass('pgoutbox.receipts')")?.concat().concat().is_empty() {
+        if self.sql.value("SELECT to_regclass('pgoutbox.receipts')")?.is_empty() {
             return Ok(false);
         }
+
         let update = "UPDATE pgoutbox.receipts SET relay";
         self.sql.execute(&format!("{update} = 'hidden' WHERE relay = 'r{relay}'"))?;
         let traced = self.trace_row(relay, number)?;
@@ -92,7 +99,7 @@ impl Walk<'_> {
         Ok(states(&traced).contains(&"unaccounted"))
     }
 
-    /// For a row that was written after the relay had stopped.
+    /// Requires `trace` to report a row as not read. The row must have been written after the relay had stopped.
     pub fn check_unread(&mut self, relay: usize, number: usize) -> Result {
         let traced = self.trace_row(relay, number)?;
         if states(&traced) == ["not_read"] {
@@ -102,9 +109,11 @@ impl Walk<'_> {
         self.reject(&format!("mistraced: an unsent row is {traced}"), &[(relay, number)])
     }
 
-    /// An earlier event may lack its receipt because of a failover, a rollback or a failure to store it.
-    fn check_trace(&mut self, relay: usize, number: usize, is_recent: bool) -> Result {
+    /// Requires `trace` to report the event's outcome. Unless it `must_have_receipt`, `unknown` is accepted too, because
+    /// a failover, a rollback or a failed write can lose a receipt.
+    fn check_trace(&mut self, relay: usize, number: usize, must_have_receipt: bool) -> Result {
         let id = self.events[number].id.clone();
+        // Serial IDs repeat across tables, so an existing row with such an ID is traced within its table.
         let is_serial_row = match self.events[number].source {
             Some(table) if self.tables[table].shape.ids == Ids::Serial => {
                 self.present(table)?.contains(&number)
@@ -116,18 +125,20 @@ impl Walk<'_> {
         } else {
             self.json(relay, &["trace", "--json", &id])?
         };
+
         let states = states(&traced);
-        let duty = &self.events[number].duties[&relay];
-        let is_recorded = |state: &&str| match *state {
-            "delivered" => !duty.deliveries.is_empty(),
-            "skipped" => duty.skipped,
-            "dead_lettered" => duty.is_dead_letter,
+        let obligation = &self.events[number].duties[&relay];
+        let matches_ledger = |state: &&str| match *state {
+            "delivered" => !obligation.deliveries.is_empty(),
+            "skipped" => obligation.skipped,
+            "dead_lettered" => obligation.is_dead_letter,
             _ => false,
         };
-        // A composite ID repeats within its table, and so does the serial ID of a deleted row.
+        // An ID that is unique only per aggregate repeats within its table, and so does the serial ID of a deleted row.
         let is_ambiguous = (!is_serial_row || traced["events"][0]["has_row"] == false)
             && self.events.iter().filter(|it| it.id == id).count() > 1;
-        if states.iter().any(is_recorded) || states == ["unknown"] && !is_recent || is_ambiguous {
+        let is_excusably_unknown = states == ["unknown"] && !must_have_receipt;
+        if states.iter().any(matches_ledger) || is_excusably_unknown || is_ambiguous {
             self.totals.add(
                 "receipts",
                 format!("traced as {}", states.first().unwrap_or(&"nothing")),
@@ -146,7 +157,7 @@ impl Walk<'_> {
         self.json(relay, &["trace", "--json", &id, "--table", &table])
     }
 
-    /// The JSON object that a command prints, between any log lines.
+    /// Runs a command, and returns the JSON object that it prints between any log lines.
     fn json(&mut self, relay: usize, args: &[&str]) -> Result<Value> {
         let text = self.cli(relay, args, UNINTERRUPTED)?.text;
         let start = text
@@ -159,6 +170,7 @@ impl Walk<'_> {
     }
 }
 
+/// Returns the state of each event in the output of `trace --json`.
 fn states(traced: &Value) -> Vec<&str> {
     let events = traced["events"].as_array().into_iter().flatten();
     events.filter_map(|it| it["state"].as_str()).collect()

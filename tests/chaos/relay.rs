@@ -1,4 +1,8 @@
-//! Relays, their processes and their commands.
+//! Starts, stops and queries the relay processes of a chaos walk, and runs pgoutbox commands for them.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. An *exposure*
+//! records that events may be read from a table or miss the slot, which exempts some from the checks of order or
+//! delivery.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -24,59 +28,75 @@ use crate::walk::Walk;
 
 pub const MAX_SHARDS: u16 = 4;
 
-/// The limit for retries, backoffs and pauses between audits with [`Relay::has_short_waits`].
+/// The limit for retry periods, backoffs and the interval between audits with [`Relay::has_short_waits`].
 pub const SHORT_WAIT_MILLISECONDS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq)]
 pub struct Shard {
     pub index: u16,
+    /// The number of shards in the set.
     pub of: u16,
 }
 
 impl Shard {
-    /// The name of the shard's slot and publication.
+    /// Returns the name of the shard's slot and publication.
     pub fn name(self, relay: usize) -> String {
         let Self { index, of } = self;
         if of == 1 { format!("r{relay}") } else { format!("r{relay}_{index}of{of}") }
     }
 }
 
-/// A slot name with its configuration. All instances of a shard but one are standbys.
+/// A relay's intended configuration and its running instances. All instances of a shard but one are standbys.
 #[derive(Default)]
 pub struct Relay {
+    /// Whether the relay polls its tables instead of reading the WAL.
     pub polls: bool,
-    /// 1 for an ordinary relay.
+    /// The number of shards, which is 1 for an ordinary relay.
     pub shards: u16,
+    /// The index of the sink that the routes use, 0 or 1.
     pub sink: usize,
+    /// How often the sinks have been renamed. The number is part of their names.
     pub sink_renames: usize,
+    /// Whether the other sink is also configured, although no route uses it.
     pub keeps_unused_sink: bool,
-    /// Connects through the walk's pooler, if there is one. Draining a slot needs a direct connection.
+    /// Whether the relay has never used WAL mode. Only then does it connect through the walk's pooler, because draining
+    /// a slot needs a direct connection.
     pub has_only_polled: bool,
     /// `window.events`, if it is not the default.
     pub window: Option<usize>,
     /// `max_rate` of each shard, if there is a limit.
     pub max_rate: Option<usize>,
-    /// Applies to new instances.
+    /// Whether new instances limit their waits to [`SHORT_WAIT_MILLISECONDS`].
     pub has_short_waits: bool,
-    /// `large_transactions: stream`.
+    /// Whether the configuration has `large_transactions: stream`.
     pub streams: bool,
     pub has_standby: bool,
+    /// Whether `pgoutbox drop` has removed the relay.
     pub dropped: bool,
     pub instances: Vec<Instance>,
-    /// Applies to all sources, including those added later.
+    /// The exposure of all sources, including those added later.
     pub exposed: Option<Exposure>,
+    /// The exposures of single tables, by table index.
     pub exposed_tables: BTreeMap<usize, Exposure>,
-    /// The last output of an instance that exited by itself.
+    /// The last output of an instance that exited without being stopped.
     pub exit_message: String,
+    /// The keys that resends have listed as incomplete, and the faults that justify that.
     pub incomplete: IncompleteList,
-    /// As of the latest check of `incomplete`.
+    /// The routes and tables at the latest check of `incomplete`, by which the next check detects changes.
     pub resend_setup: ResendSetup,
 }
 
 impl Relay {
+    /// Returns the strongest exposure that applies to a source. Polling counts as a gap, because it has no slot.
     pub fn exposure(&self, source: Source) -> Option<Exposure> {
         let table = source.and_then(|table| self.exposed_tables.get(&table).copied());
-        self.polls.then_some(Exposure::Gap).max(self.exposed).max(table)
+        let polling = self.polls.then_some(Exposure::Gap);
+        [polling, self.exposed, table].into_iter().flatten().max()
+    }
+
+    /// Kills all instances, by dropping their processes.
+    pub fn kill_instances(&mut self) {
+        self.instances.clear();
     }
 
     pub fn set(&self) -> Vec<Shard> {
@@ -87,7 +107,7 @@ impl Relay {
         self.instances.iter().filter(move |instance| instance.shard == shard)
     }
 
-    /// The configured port and the status of a shard's instance that is streaming.
+    /// Returns the base port and the status of the shard's instance that is streaming, if there is one.
     pub fn streaming(&self, shard: Shard) -> Option<(u16, Value)> {
         let mut statuses = self.instances_of(shard).filter_map(|it| Some((it.port, it.status()?)));
         statuses.find(|(_, status)| status["state"] == "streaming")
@@ -98,14 +118,16 @@ impl Relay {
     }
 }
 
+/// A pgoutbox process, which runs either a relay or a command. Dropping it kills the process.
 pub struct Instance {
     pub process: Process,
-    /// Counts the walk's processes. It is in the names of the instance's files, and in the header `process` of its records.
+    /// The process's serial number in the walk. It is in the names of its files, and in the header `process` of its records.
     pub number: usize,
+    /// The configuration at the start, or null if a reload may have changed it.
     pub config: Value,
     pub frozen: bool,
     pub shard: Shard,
-    /// As configured. The instance listens on this port plus its shard index.
+    /// The HTTP port in the configuration. The instance listens on this port plus its shard index.
     port: u16,
     binary: Binary,
 }
@@ -115,24 +137,29 @@ impl Instance {
         serde_json::from_str(&self.get("/status")?).ok()
     }
 
+    /// Returns the body of an HTTP endpoint, or `None` if the instance does not answer.
     pub fn get(&self, path: &str) -> Option<String> {
         if self.frozen {
             return None;
         }
         let request = http::get(self.port + self.shard.index, path);
         let answer = RUNTIME.block_on(async { timeout(Duration::from_secs(2), request).await });
-        Some(answer.ok()??.1)
+        let response = answer.ok()?;
+        response.map(|(_status, body)| body)
     }
 
+    /// Rewrites the configuration file, and sends SIGHUP if the instance answers. Returns whether it sent the signal.
     pub fn reload(&mut self, config: &Value) -> Result<bool> {
         configure(&self.binary, config, self.port, self.number);
         Ok(self.status().is_some() && self.process.send(Signal::HUP))
     }
 
     pub fn log(&self) -> Result<String> {
-        Ok(self.process.output().1)
+        let (_, log) = self.process.output();
+        Ok(log)
     }
 
+    /// Requests a graceful stop, also from a frozen process, and kills it after 2 s.
     pub fn terminate(mut self) {
         self.process.send(Signal::TERM);
         self.process.send(Signal::CONT);
@@ -146,11 +173,12 @@ pub struct Output {
     pub text: String,
 }
 
+/// Writes a process's configuration file, with its HTTP port and a header that names the process.
 fn configure(binary: &Binary, config: &Value, port: u16, process: usize) {
     let mut config = config.clone();
     let sinks = config["sinks"].clone();
     for route in config["routes"].as_array_mut().into_iter().flatten() {
-        // Headers are part of the deduplication ID, so such a receiver must get the same ones from every process.
+        // Headers are part of the deduplication ID, so a deduplicating receiver must get the same ones from every process.
         let sink = &sinks[route["sink"].as_str().unwrap_or_default()];
         let deduplicates = sink.get("http").is_some() || sink.get("nats").is_some();
         let named_process = if deduplicates { 0 } else { process };
@@ -161,13 +189,17 @@ fn configure(binary: &Binary, config: &Value, port: u16, process: usize) {
 }
 
 impl Walk<'_> {
+    /// Starts pgoutbox with `args`, of which the first is the subcommand.
     fn spawn(&mut self, relay: usize, args: &[&str], config: Value, port: u16) -> Result<Instance> {
         self.processes += 1;
         let name = format!("{:03}-r{relay}-{}", self.processes, args[0]);
-        let old = self.options.old_binary.as_ref().filter(|_| self.runs_old_binary);
-        let program = old.unwrap_or(&self.options.binary).clone();
+        let program = match &self.options.old_binary {
+            Some(old_binary) if self.runs_old_binary => old_binary.clone(),
+            _ => self.options.binary.clone(),
+        };
         let binary = Binary { program, config: self.logs.join(format!("{name}.yaml")) };
         configure(&binary, &config, port, self.processes);
+
         let mut command = binary.command_in(launcher(), args);
         command.env("PGPASSFILE", self.logs.join("pgpass"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.collector.url);
@@ -175,15 +207,18 @@ impl Walk<'_> {
         if self.relays[relay].has_short_waits && args[0] == "run" {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
         }
+        // Two of three processes keep resizing their Kafka producer pool, and every other one retires idle topics eagerly.
         if !self.processes.is_multiple_of(3) {
             command.env("PGOUTBOX_RESIZE_MS", "700");
         }
         if self.processes.is_multiple_of(2) {
             command.env("PGOUTBOX_RETIRE_TOPICS", "1");
         }
+        // These commands connect as the superuser.
         if ["init", "drop", "reshard"].contains(&args[0]) {
             command.args(["--url", &self.server.url()]);
         }
+
         self.note([&[name.as_str()], &args[1..]].concat().join(" "));
         let process = Process::start(command, &binary.config.with_extension("log"));
         let shard = Shard { index: 0, of: self.relays[relay].shards };
@@ -196,19 +231,24 @@ impl Walk<'_> {
         Ok(fs::set_permissions(path, Permissions::from_mode(0o600))?)
     }
 
-    /// Runs a command, and kills it after `milliseconds`.
-    pub fn cli(&mut self, relay: usize, args: &[&str], milliseconds: u64) -> Result<Output> {
+    /// Runs a pgoutbox command, and kills it after `timeout_ms`.
+    pub fn cli(&mut self, relay: usize, args: &[&str], timeout_ms: u64) -> Result<Output> {
         let child = self.start_command(relay, args)?;
-        self.end_command(child, args[0], milliseconds)
+        self.end_command(child, args[0], timeout_ms)
     }
 
+    /// Starts a command that connects to PostgreSQL directly, and over HTTP to the streaming instance of each shard.
     pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
-        let unused = free_ports(MAX_SHARDS);
-        let set = self.relays[relay].set();
-        let port = |&shard: &Shard| self.relays[relay].streaming(shard).map_or(unused, |it| it.0);
-        let ports: Vec<_> = set.iter().map(port).collect();
-        let url = |(port, index)| format!("http://127.0.0.1:{}", port + index);
-        let urls = ports.iter().zip(0..MAX_SHARDS).map(url).collect::<Vec<_>>().join(",");
+        let unused_port = free_ports(MAX_SHARDS);
+        let mut ports = Vec::new();
+        let mut urls = Vec::new();
+        for shard in self.relays[relay].set() {
+            let port = self.relays[relay].streaming(shard).map_or(unused_port, |(port, _)| port);
+            ports.push(port);
+            urls.push(format!("http://127.0.0.1:{}", port + shard.index));
+        }
+        let urls = urls.join(",");
+
         let mut args = args.to_vec();
         // Shards that did not start together have different ports in their files.
         if ["parked", "resend"].contains(&args[0]) && ports.iter().any(|&port| port != ports[0]) {
@@ -217,13 +257,14 @@ impl Walk<'_> {
         self.spawn(relay, &args, self.config_with_port(relay, self.server.port), ports[0])
     }
 
+    /// Waits for a command, kills it after `timeout_ms`, and counts its result under `name`. Fails if it has panicked.
     pub fn end_command(
         &mut self,
         mut child: Instance,
         name: &str,
-        milliseconds: u64,
+        timeout_ms: u64,
     ) -> Result<Output> {
-        let code = child.process.wait_for_exit(milliseconds).and_then(|status| status.code());
+        let code = child.process.wait_for_exit(timeout_ms).and_then(|status| status.code());
         let text = child.log()?;
         self.note(code.map_or("interrupted".to_owned(), |code| format!("exit {code}")));
         let result =
@@ -235,7 +276,7 @@ impl Walk<'_> {
         Ok(Output { code, text })
     }
 
-    /// The names of a relay's slots and publications.
+    /// Returns the names of a relay's slots, which are also those of its publications.
     pub fn slots(&self, relay: usize) -> Vec<String> {
         self.relays[relay].set().into_iter().map(|shard| shard.name(relay)).collect()
     }
@@ -245,7 +286,7 @@ impl Walk<'_> {
         Shard { index: self.rng.random_range(0..of), of }.name(relay)
     }
 
-    /// Starts missing instances, as a service manager would.
+    /// Starts missing instances, as a service manager would, and keeps the last six log lines of one that has exited.
     pub fn supervise(&mut self, relay: usize) -> Result {
         for mut instance in std::mem::take(&mut self.relays[relay].instances) {
             if instance.process.is_running() {
@@ -260,12 +301,16 @@ impl Walk<'_> {
             self.relays[relay].exit_message = lines[lines.len().saturating_sub(6)..].join("\n");
             self.note(format!("r{relay} exited"));
         }
+
         if self.has_fault(|fault| matches!(fault, Fault::Down { relay: down } if *down == relay)) {
             return Ok(());
         }
-        for replica in 0..=usize::from(self.relays[relay].has_standby) {
+
+        // The first pass gives each shard one instance, and the second a standby.
+        let instances_per_shard = if self.relays[relay].has_standby { 2 } else { 1 };
+        for wanted in 1..=instances_per_shard {
             let mut missing = self.relays[relay].set();
-            missing.retain(|&shard| self.relays[relay].instances_of(shard).count() <= replica);
+            missing.retain(|&shard| self.relays[relay].instances_of(shard).count() < wanted);
             if missing.is_empty() {
                 continue;
             }

@@ -1,4 +1,6 @@
-//! Totals, and the evidence of a failed walk.
+//! Runs a chaos walk, adds its statistics to the final report, and saves the evidence if it fails.
+//!
+//! A *walk* is one seeded run of random actions.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +15,7 @@ use crate::postgres::Templates;
 use crate::relay::Instance;
 use crate::walk::Walk;
 
-/// Counters by section and name.
+/// The counters of the final report, keyed by section and name.
 #[derive(Default)]
 pub struct Totals(BTreeMap<(&'static str, String), usize>);
 
@@ -25,13 +27,15 @@ impl Totals {
     pub fn print(&self) {
         let mut previous = "";
         for ((section, name), count) in &self.0 {
-            if std::mem::replace(&mut previous, section) != *section {
+            if previous != *section {
                 println!("{section}");
+                previous = *section;
             }
             println!("{count:>9}  {name}");
         }
     }
 
+    /// Counts an event's outcome, and what each relay has done with it.
     fn add_event(&mut self, event: &Event) {
         let outcome = match event.outcome {
             Outcome::Committed => "committed",
@@ -39,16 +43,21 @@ impl Totals {
             Outcome::LostInFailover => "undone by a failover",
         };
         self.add("events", outcome, 1);
-        for duty in event.duties.values().filter(|_| event.outcome == Outcome::Committed) {
-            let deliveries = duty.deliveries.len();
+        if event.outcome != Outcome::Committed {
+            return;
+        }
+
+        // Each flag below adds 1 or 0, so that the report also lists the counters that stay at zero.
+        for obligation in event.duties.values() {
+            let deliveries = obligation.deliveries.len();
             self.add("events per relay", "delivered", deliveries.min(1));
             self.add("events per relay", "duplicates and resends", deliveries.saturating_sub(1));
-            self.add("events per relay", "parked", duty.was_parked.into());
-            self.add("events per relay", "skipped", duty.skipped.into());
-            if let Some(reason) = duty.may_be_lost {
+            self.add("events per relay", "parked", obligation.was_parked.into());
+            self.add("events per relay", "skipped", obligation.skipped.into());
+            if let Some(reason) = obligation.may_be_lost {
                 self.add("exempt and not delivered", reason, (deliveries == 0).into());
-            } else if let Some(reason) = duty.may_be_late {
-                self.add("exempt and out of order", reason, duty.was_late.into());
+            } else if let Some(reason) = obligation.may_be_late {
+                self.add("exempt and out of order", reason, obligation.was_late.into());
             }
         }
     }
@@ -65,31 +74,37 @@ pub fn run_walk(
     fs::create_dir_all(&logs)?;
     let mut walk = Walk::new(seed, options, templates, logs.clone())?;
     let result = walk.run();
+
     for event in &walk.events {
         walk.totals.add_event(event);
     }
+    // List every enabled action, even if it never ran.
     for action in &options.enabled {
         walk.totals.add("actions", action.name, 0);
     }
     for ((section, name), count) in &walk.totals.0 {
         totals.lock().add(section, name, *count);
     }
+
     let Err(error) = result else {
         println!("seed {seed} passed: {} actions, {} events", walk.step, walk.events.len());
         drop(walk);
         return Ok(fs::remove_dir_all(logs)?);
     };
+
     let Options { actions, faults, .. } = options;
-    let old = options.old_binary.as_ref().map(|path| format!(" CHAOS_OLD_BIN={}", path.display()));
-    let database = variable("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
+    let old_binary_variable =
+        options.old_binary.as_ref().map(|path| format!(" CHAOS_OLD_BIN={}", path.display()));
+    let database_variable =
+        variable("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
     let report = format!(
         "{error}\n  {:?}\n  steps:{}\n  logs: {}\n  \
          repeat: make chaos CHAOS_SEED={seed} CHAOS_ACTIONS={actions} CHAOS_FAULTS={faults}{}{}",
         walk.scenario,
         walk.steps,
         logs.display(),
-        database.unwrap_or_default(),
-        old.unwrap_or_default(),
+        database_variable.unwrap_or_default(),
+        old_binary_variable.unwrap_or_default(),
     );
     if let Err(error) = save_evidence(&walk, &report) {
         println!("warning: the evidence for seed {seed} is incomplete: {error}");
@@ -105,6 +120,9 @@ fn save_evidence(walk: &Walk, report: &str) -> Result {
     save("status.json", format!("{:#}", statuses.collect::<serde_json::Value>()))?;
     let slots = walk.sql.rows("SELECT json_agg(slot) FROM pg_replication_slots slot")?;
     save("slots.json", slots.concat().concat())?;
+
     let mut dump = walk.server.cluster.tool("pg_dump");
-    Ok(save("database.sql", try_run(dump.args(["--lock-wait-timeout=1000", &walk.server.url()]))?)?)
+    dump.args(["--lock-wait-timeout=1000", &walk.server.url()]);
+    save("database.sql", try_run(&mut dump)?)?;
+    Ok(())
 }

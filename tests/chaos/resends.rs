@@ -1,4 +1,10 @@
-//! Follows the relays' resends, and checks that each entry in their lists of incomplete keys has a reason.
+//! Follows the resends in a chaos walk, and checks that each key or table that they list as incomplete has a reason.
+//!
+//! Such a reason is a *disturbance*: something that the walk has done and that can keep a resend from completing a key.
+//! The *subject* of an entry is the table, key and destination that it names.
+//!
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
+//! the walk's own list of the events that it has written.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +24,7 @@ use crate::walk::Walk;
 /// An ordering key consists of the aggregate type, which is always `order`, and the key in the ledger.
 const KEY_PREFIX: &str = "order/";
 
-/// What a resend depends on. A difference between two samples is a disturbance.
+/// The routes and tables on which a resend depends. A difference between two checks is a disturbance.
 #[derive(Default)]
 pub struct ResendSetup {
     routes: Value,
@@ -26,7 +32,7 @@ pub struct ResendSetup {
     tables: Vec<String>,
 }
 
-/// Parses the time of a request, as in the header `pgoutbox-resent`.
+/// Parses the time at which a resend was requested, as in the header `pgoutbox-resent`.
 pub fn parse_request_time(text: &str) -> Result<OffsetDateTime> {
     Ok(OffsetDateTime::parse(text, &Rfc3339)?)
 }
@@ -61,38 +67,41 @@ fn parse_entry(stored: &Value) -> Result<Entry> {
 }
 
 impl Walk<'_> {
+    /// Waits until all resends have ended, and reads their records.
     pub fn await_resends(&mut self) -> Result {
         let deadline = Instant::now() + 2 * self.options.timeout;
         while self.has_open_resend()? {
             if Instant::now() > deadline {
                 return Err("stalled: a resend does not end".into());
             }
-            self.live_relays().into_iter().try_for_each(|relay| self.attend(relay, 1))?;
             for relay in self.live_relays() {
-                self.cli(relay, &["resend", "--no-wait"], 3000)?;
+                self.repair_relay(relay)?;
+            }
+            for relay in self.live_relays() {
+                let timeout_ms = 3000;
+                self.cli(relay, &["resend", "--no-wait"], timeout_ms)?;
             }
             pause(300);
         }
-        self.consume(true)
+        self.read_all_deliveries()
     }
 
     fn has_open_resend(&self) -> Result<bool> {
-        let open = self.sql.rows("SELECT slot FROM pgoutbox.relay WHERE resend ? 'asked_at' AND resend ->> 'ended_at' IS NULL")?.concat();
-        Ok(self
-            .live_relays()
-            .into_iter()
-            .flat_map(|it| self.slots(it))
-            .any(|it| open.contains(&it)))
+        // This selects the slots with a resend that was requested and has not ended.
+        let sql = "SELECT slot FROM pgoutbox.relay WHERE resend ? 'asked_at' AND resend ->> 'ended_at' IS NULL";
+        let resending_slots = self.sql.rows(sql)?.concat();
+        let mut live_slots = self.live_relays().into_iter().flat_map(|relay| self.slots(relay));
+        Ok(live_slots.any(|slot| resending_slots.contains(&slot)))
     }
 
-    /// Records something that affects all relays.
+    /// Records a disturbance that affects all relays.
     pub fn note_disturbance(&mut self, disturbance: &Disturbance) {
         for relay in &mut self.relays {
             relay.incomplete.note(disturbance.clone());
         }
     }
 
-    /// The incomplete keys and tables that a relay's status names.
+    /// Returns the incomplete keys and tables that a relay's status names.
     pub fn reported_subjects(&self, relay: usize) -> Vec<Subject> {
         let mut subjects = Vec::new();
         for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
@@ -111,6 +120,7 @@ impl Walk<'_> {
             return Ok(());
         }
         for relay in self.live_relays() {
+            // A relay stores the list as JSON in the column `polled` of this extra row.
             let sql =
                 format!("SELECT polled FROM pgoutbox.relay WHERE slot = 'r{relay}/keys/state'");
             let rows = self.sql.rows(&sql);
@@ -134,6 +144,7 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Records the disturbances that are in effect now, and the changes to routes and tables since the previous call.
     fn sample_disturbances(&mut self, relay: usize) {
         let config = self.config(relay);
         let mut current = self.disturbances_of_keys(relay);
@@ -172,6 +183,7 @@ impl Walk<'_> {
         relay.incomplete.sample(current, OffsetDateTime::now_utc());
     }
 
+    /// Returns a disturbance for each key that has ever had a rejectable, deleted or parked event.
     fn disturbances_of_keys(&self, relay: usize) -> BTreeSet<Disturbance> {
         let mut disturbances = BTreeSet::new();
         for event in &self.events {
@@ -184,7 +196,7 @@ impl Walk<'_> {
             if event.kind == Kind::Deleted || event.outcome == Outcome::LostInFailover {
                 disturbances.insert(Disturbance::Deletion(event.key.clone()));
             }
-            if event.duties.get(&relay).is_some_and(|duty| duty.was_parked) {
+            if event.duties.get(&relay).is_some_and(|obligation| obligation.was_parked) {
                 disturbances.insert(Disturbance::Parking(event.key.clone()));
             }
         }

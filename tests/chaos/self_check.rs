@@ -1,4 +1,12 @@
-//! Runs the oracle's decisions on hand-made histories before the first walk. A check that cannot fail proves nothing.
+//! Tests the chaos test's own checks on fixed histories, before it relies on them. A check that cannot fail proves nothing.
+//!
+//! - [`Delays`] decides whether a fault *excuses* a record that arrives after a later event of its key. Its method
+//!   `record` returns that fault.
+//! - [`IncompleteList`] requires a *disturbance*, such as a cancellation, for each entry that a resend lists as
+//!   incomplete. `update` returns the number of new entries, or an unjustified one. `sample` records which disturbances
+//!   are in effect at a time.
+//!
+//! A key such as `t0k1` is key 1 of table 0.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,7 +38,7 @@ fn arrival(event: usize, process: usize) -> Arrival {
     Arrival { relay: 0, sink: 0, key: "t0k1".to_owned(), event, process }
 }
 
-/// A fault during which `process` has delivered the events 1 and 2.
+/// Returns an active fault during which `process` has delivered the events 1 and 2.
 fn after_retry(cause: DelayCause, process: usize) -> Delays {
     let mut delays = Delays::default();
     delays.begin(cause);
@@ -70,15 +78,23 @@ fn a_sink_stall_excuses_only_a_request_that_was_retried() {
 
 fn a_fault_excuses_nothing_that_came_after_it() {
     let time = Instant::now();
-    let ended_with = |events| {
+    let ended_with_event_count = |events| {
         let mut delays = after_retry(SINK_STALL, 1);
         delays.end(SINK_STALL, FaultEnd { time, events, last_process: 1 });
         delays
     };
-    assert_eq!(ended_with(1).record(&arrival(1, 1)), None, "the event was written afterwards");
-    assert_eq!(ended_with(2).record(&arrival(1, 2)), None, "the process started afterwards");
+    assert_eq!(
+        ended_with_event_count(1).record(&arrival(1, 1)),
+        None,
+        "the event was written afterwards"
+    );
+    assert_eq!(
+        ended_with_event_count(2).record(&arrival(1, 2)),
+        None,
+        "the process started afterwards"
+    );
 
-    let mut delays = ended_with(2);
+    let mut delays = ended_with_event_count(2);
     delays.remove_expired(time + MAX_LATENESS);
     assert_eq!(delays.record(&arrival(1, 1)), Some(SINK_STALL));
     delays.remove_expired(time + 2 * MAX_LATENESS);
@@ -89,7 +105,7 @@ fn second(number: u64) -> OffsetDateTime {
     OffsetDateTime::UNIX_EPOCH + Duration::from_secs(number)
 }
 
-/// An entry for table 0, from a resend that was requested at second 10.
+/// Builds an entry for a key of table 0, or for the whole table, from a resend that was requested at second 10.
 fn entry(key: Option<&str>, cause: &str) -> Entry {
     let subject = Subject { table: Some(0), key: key.map(str::to_owned), destination: None };
     Entry { subject, cause: cause.to_owned(), asked_at: second(10) }
@@ -130,6 +146,7 @@ fn an_entry_needs_a_disturbance_during_its_resend() {
     assert_eq!(list.update(vec![entry(None, "rerouted")]), Ok(1), "it may have lasted until then");
 }
 
+/// Builds a record of the same resend as [`entry`].
 fn resent(key: &str) -> ResentRecord<'_> {
     ResentRecord { table: 0, key, destination: "orders", asked_at: second(10) }
 }
@@ -167,6 +184,7 @@ fn an_entry_for_a_table_excuses_only_its_own_resend() {
 }
 
 fn a_broken_query_does_not_postpone_a_check() {
+    // The SQLSTATEs are `lock_not_available` (55P03), `undefined_table` (42P01) and `undefined_column` (42703).
     let error = |table: &str, code: &str| format!("SELECT x FROM {table}: SqlState(E{code})");
     assert!(postponement(&error("public.outbox_0", "55P03")).is_some());
     assert!(postponement(&error("pgoutbox.parked", "42P01")).is_some());

@@ -1,9 +1,11 @@
-//! The variations of an outbox table.
+//! Describes the variants of an outbox table in the chaos test, and generates their DDL.
+//!
+//! A *walk* is one seeded run of random actions. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// Relays per walk, including dropped ones. Each has its own status column.
+/// The most relays that a walk can have, including dropped ones. Each has its own status column.
 pub const MAX_RELAYS: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -13,58 +15,69 @@ pub enum Layout {
     Inherited,
 }
 
+/// The kind of status column that a table has.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Mark {
     None,
+    /// The column is NULL until the relay stores the time.
     Timestamp,
+    /// The column's text changes from `new` to `done`.
     Status,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Ids {
     Uuid,
-    /// Unique only within an aggregate.
+    /// IDs are unique only within an aggregate.
     Composite,
-    /// Counted from 1 in each table, and again after a truncation.
+    /// IDs count from 1 in each table, and again after a truncation.
     Serial,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
+    /// Whether the table has the column `xid`, with the ID of the inserting transaction.
     pub xid: bool,
+    /// Whether the table has the order column `seq`.
     pub seq: bool,
     pub mark: Mark,
     pub ids: Ids,
-    /// Any name but `created_at` is configured as `retention.column`.
+    /// The column with the insertion time. Any name but `created_at` is configured as `retention.column`.
     pub time_column: &'static str,
-    /// Rows that predate `init` have NULL in `xid` and `seq`.
+    /// Whether the rows that predate `init` have NULL in `xid` and `seq`.
     pub nulls: bool,
     pub layout: Layout,
 }
 
 impl Shape {
-    /// With `for_old_binary`, avoids the shapes on which released versions lose events.
+    /// Draws a shape, which is pollable if `polled` is set. With `for_old_binary`, it avoids the shapes on which released
+    /// versions lose events.
     pub fn random(rng: &mut StdRng, polled: bool, for_old_binary: bool) -> Self {
+        // A choice that is listed several times is that much more likely.
         let layouts = [Layout::Plain, Layout::Plain, Layout::Partitioned, Layout::Inherited];
+        // The old binary does not get the last layout, which is inheritance.
+        let layout_count: usize = if for_old_binary { 3 } else { 4 };
         let mark = [Mark::None, Mark::None, Mark::None, Mark::Timestamp, Mark::Status]
             [rng.random_range(0..5)];
-        let by_snapshot = polled && mark == Mark::None;
+        // Without a status column, polling needs both `xid` and `seq`.
+        let polls_by_snapshot = polled && mark == Mark::None;
         let ids = [Ids::Uuid, Ids::Composite, Ids::Serial, Ids::Serial][rng.random_range(0..4)];
         let nulls = rng.random_bool(0.25) && !for_old_binary;
+
         Self {
-            xid: rng.random_bool(0.6) || by_snapshot,
-            seq: rng.random_bool(0.8) || by_snapshot,
+            xid: rng.random_bool(0.6) || polls_by_snapshot,
+            seq: rng.random_bool(0.8) || polls_by_snapshot,
             mark,
             ids: if for_old_binary { Ids::Uuid } else { ids },
             // Only `created_at` keeps updated rows with a NULL `xid` from being sent again.
             time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
             nulls,
-            layout: layouts[rng.random_range(0..4 - usize::from(for_old_binary))],
+            layout: layouts[rng.random_range(0..layout_count)],
         }
     }
 
     pub fn is_pollable(self) -> bool {
-        self.mark != Mark::None || self.xid && self.seq
+        self.mark != Mark::None || (self.xid && self.seq)
     }
 
     fn primary_key(self) -> String {
@@ -79,17 +92,18 @@ pub struct Table {
     pub index: usize,
     pub name: String,
     pub shape: Shape,
-    /// Partitions or children, not counting the default partition.
+    /// The number of partitions or inheritance children, not counting the default partition.
     pub children: usize,
+    /// Whether the sequence of `seq` has a `CACHE`, so that its values do not follow insertion order.
     pub has_cached_sequence: bool,
-    /// The length of the ledger when the table was created or last truncated.
+    /// How many events the walk had written when the table was created or last truncated.
     pub first_event: usize,
-    /// The length of the ledger when the table or its schema was last renamed, or 0.
+    /// How many events the walk had written when the table or its schema was last renamed, or 0.
     pub events_before_rename: usize,
 }
 
 impl Table {
-    /// The index of the table that has or had this name. It is the first number in all names that the walk gives.
+    /// Returns the index of the table that has or had this name. It is the first number in all names that the walk gives.
     pub fn index_in(name: &str) -> Option<usize> {
         name.split(['_', '.']).find_map(|word| word.parse().ok())
     }
@@ -98,11 +112,15 @@ impl Table {
         self.name.starts_with("tenant_")
     }
 
+    /// Returns the DDL of the table. With `is_backdated`, new rows look ten minutes old.
+    ///
+    /// The column `part` selects the partition, `note` exists for actions to change, `trace` is a W3C trace context, and
+    /// `record_time` is the timestamp of the Kafka record.
     pub fn create_sql(&self, is_backdated: bool) -> String {
         let Self { name, shape, .. } = self;
         let id = if shape.ids == Ids::Uuid { "uuid" } else { "bigint" };
         let time = shape.time_column;
-        // Only their delivery protects backdated rows from retention. They precede the horizon, and so need no receipt.
+        // Retention may delete backdated rows as soon as they are processed. They precede the receipt horizon, and so need no receipt.
         let age = if is_backdated { "10 min" } else { "0" };
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
@@ -110,6 +128,7 @@ impl Table {
              trace text DEFAULT '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01', \
              record_time timestamptz, {time} timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
         );
+
         if shape.xid {
             let constraint = if shape.nulls { "" } else { "NOT NULL" };
             sql += &format!("xid xid8 {constraint} DEFAULT pg_current_xact_id(), ");
@@ -134,14 +153,14 @@ impl Table {
         sql
     }
 
-    /// Makes a plain table, whose primary key is named `key`, the default partition of a new table with its name.
-    pub fn conversion_sql(&self, key: &str) -> String {
+    /// Returns SQL that makes this plain table the default partition of a new table with its name.
+    pub fn conversion_sql(&self, primary_key_name: &str) -> String {
         let Self { name, index, .. } = self;
         let old = self.converted();
         let new = self.child(1);
         let new_key = Shape { layout: Layout::Partitioned, ..self.shape }.primary_key();
         format!(
-            "ALTER TABLE {name} DROP CONSTRAINT {key}, ALTER part SET NOT NULL; \
+            "ALTER TABLE {name} DROP CONSTRAINT {primary_key_name}, ALTER part SET NOT NULL; \
              ALTER TABLE {name} RENAME TO child_{index}_0; \
              CREATE TABLE {name} (LIKE {old} INCLUDING DEFAULTS, {new_key}) \
              PARTITION BY LIST (part); \
@@ -150,12 +169,13 @@ impl Table {
         )
     }
 
-    /// The name of the original table after a conversion.
+    /// Returns the name that [`Self::conversion_sql`] gives the original table.
     pub fn converted(&self) -> String {
         let (schema, _) = self.name.split_once('.').unwrap_or_default();
         format!("{schema}.child_{}_0", self.index)
     }
 
+    /// Returns the name of a partition or an inheritance child. They count from 1, and 0 is the default partition.
     pub fn child(&self, number: usize) -> String {
         format!("public.child_{}_{number}", self.index)
     }

@@ -1,4 +1,10 @@
-//! One walk: its scenario, its state and its main loop.
+//! Holds the state of one chaos walk, and runs its main loop. Each *step* draws an action, such as a fault or a
+//! command, lets the relays work, and checks the guarantees.
+//!
+//! A *walk* is one seeded run of random actions. The *ledger* is the walk's own list of the events that it has written.
+//! At a *settle point*, all faults end, the current configuration is deployed, and every event must be delivered or
+//! skipped. Each *generation* of the configuration can deliver the events that the previous one could not. A *tenant*
+//! is a table that matches the pattern `tenant_*.outbox`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,16 +35,25 @@ use crate::report::Totals;
 use crate::table::{Shape, Table};
 
 const ACTIONS_PER_SETTLE_POINT: u64 = 25;
+/// A drawn action may be impossible, so a walk makes up to this many draws for each action that it should perform.
+const MAX_DRAWS_PER_ACTION: u64 = 50;
+/// After this many steps, the oldest key of each source is replaced with a new one.
+const STEPS_PER_RETIRED_KEY: u64 = 4;
 
+/// The choices that a walk's seed makes before the first step.
 #[derive(Debug)]
 pub struct Scenario {
+    /// Whether the first relay starts in polling mode.
     pub polls: bool,
     pub sinks: [Broker; 2],
     pub postgres: Version,
+    /// Whether the walk has tenants.
     pub tenants: bool,
+    /// Whether the application also writes events as logical decoding messages.
     pub messages: bool,
-    /// The initial tables qualify for `on_slot_lost: recover`.
+    /// Whether the initial tables are made to qualify for `on_slot_lost: recover`.
     pub is_recoverable: bool,
+    /// Whether the relays delete processed rows in the background.
     pub retention: bool,
     pub database: Database,
 }
@@ -50,37 +65,44 @@ pub struct Walk<'a> {
     pub rng: StdRng,
     pub relays: Vec<Relay>,
     pub tables: Vec<Table>,
+    /// The ledger.
     pub events: Vec<Event>,
-    /// The scheduled events that actions may still change.
+    /// The numbers of the scheduled events that actions may still change.
     pub scheduled: Vec<usize>,
-    /// The latest event delivered, by relay, sink and key.
+    /// The highest event number that has been delivered, by relay, sink and key.
     pub newest: BTreeMap<KeyAtSink, usize>,
-    /// The keys that have had a record since they were last checked.
+    /// The last record of each key that has had one since the previous check of last records.
     pub last_records: BTreeMap<KeyAtSink, LastRecord>,
+    /// The recent faults that can explain a late record.
     pub delays: Delays,
     /// How many keys of each source get no more events. A later event would hide that a key has ended on an old one.
     pub retired_keys: usize,
-    /// Each with the step that ends it.
+    /// The active faults, each with the step that ends it.
     pub faults: Vec<(u64, Fault)>,
-    /// Raising it adds routes and raises `max_event_size`, so all earlier events are deliverable.
+    /// The generation of the configuration. Each one routes another event type and has a higher `max_event_size`.
     pub generation: usize,
     pub registry: MockRegistry,
     pub collector: MockCollector,
+    /// How many versions of the Avro schema are registered.
     pub schema_versions: u32,
+    /// Whether new processes use the earlier release in `CHAOS_OLD_BIN`.
     pub runs_old_binary: bool,
+    /// The harness's own SQL session, for checks and DDL.
     pub sql: Session,
-    /// Commits the events of transactions that do not stay open.
+    /// The SQL session that commits the events of transactions that do not stay open.
     pub application: Session,
     pub pooler: Option<Pooler>,
+    /// Relays reach PostgreSQL through this proxy, which injects network faults.
     pub proxy: Proxy,
     pub server: Server,
     pub destinations: [Destination; 2],
-    /// Actions performed, including the current one.
+    /// The number of actions performed, including the current one.
     pub step: u64,
     /// The step of the last settle point.
     pub settled_at: u64,
     /// The name of the current action.
     pub action: &'static str,
+    /// One line for each step, for the report of a failure.
     pub steps: String,
     pub processes: usize,
     pub logs: PathBuf,
@@ -96,22 +118,25 @@ impl<'a> Walk<'a> {
     ) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
         // Any four consecutive seeds cover every sink, and eight do so in both modes. Old builds have only two sinks.
-        let kinds = if options.old_binary.is_some() { 2 } else { 4 };
+        let sink_kinds = if options.old_binary.is_some() { 2 } else { 4 };
         let broker = |n: u64| {
-            [Broker::Kafka, Broker::RabbitMq, Broker::Http, Broker::Nats][(n % kinds) as usize]
+            [Broker::Kafka, Broker::RabbitMq, Broker::Http, Broker::Nats][(n % sink_kinds) as usize]
         };
         let scenario = Scenario {
-            polls: (seed + seed / kinds) & 1 == 0,
+            // The mode alternates, and the pattern shifts by one after each cycle through the sinks.
+            polls: (seed + seed / sink_kinds) & 1 == 0,
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),
+            // Every third seed is recoverable, which rules out logical messages.
             messages: rng.random_bool(0.5) && !seed.is_multiple_of(3),
             is_recoverable: seed.is_multiple_of(3),
             retention: rng.random_bool(0.3),
-            // With a generator of its own, so that `CHAOS_DATABASE` changes nothing else.
+            // The database has a generator of its own, so that `CHAOS_DATABASE` changes nothing else.
             database: (options.database.clone())
                 .unwrap_or_else(|| Database::random(&mut StdRng::seed_from_u64(!seed))),
         };
+
         let server = Server::create(
             templates.copy(scenario.postgres)?,
             scenario.database.setup_sql(),
@@ -121,6 +146,7 @@ impl<'a> Walk<'a> {
         let pooler =
             scenario.database.pooler.then(|| Pooler::start(&server.cluster, proxy.port(), &logs));
         let registry = RUNTIME.block_on(MockRegistry::start());
+
         Ok(Self {
             options,
             templates,
@@ -160,23 +186,28 @@ impl<'a> Walk<'a> {
     }
 
     pub fn run(&mut self) -> Result {
-        let mut draws = StdRng::from_rng(&mut self.rng);
+        let mut seed_generator = StdRng::from_rng(&mut self.rng);
         self.set_up()?;
-        for _ in 0..self.options.actions * 50 {
+        for _ in 0..self.options.actions * MAX_DRAWS_PER_ACTION {
             // Each draw has its own generator, so timing in one step does not shift later draws.
-            self.rng = StdRng::from_rng(&mut draws);
+            self.rng = StdRng::from_rng(&mut seed_generator);
             let action = *self.options.enabled.choose_weighted(&mut self.rng, |it| it.weight)?;
-            if self.runs_old_binary && !action.suits_old_binary() || !self.perform(action)? {
-                // A relay that is down can make every enabled action impossible.
+            let is_allowed = !self.runs_old_binary || action.suits_old_binary();
+            let is_performed = is_allowed && self.perform(action)?;
+            if !is_performed {
+                // A relay that is down can make every enabled action impossible, so sometimes end all faults.
                 if self.rng.random_bool(0.05) {
                     self.end_faults(u64::MAX)?;
                     self.let_relays_work()?;
                 }
                 continue;
             }
+
             self.let_relays_work()?;
             self.check()?;
-            self.retired_keys += usize::from(self.step.is_multiple_of(4));
+            if self.step.is_multiple_of(STEPS_PER_RETIRED_KEY) {
+                self.retired_keys += 1;
+            }
             if self.step == self.options.actions {
                 break;
             } else if self.step >= self.settled_at + ACTIONS_PER_SETTLE_POINT {
@@ -190,21 +221,29 @@ impl<'a> Walk<'a> {
         self.begin_step(if self.runs_old_binary { "set up with the old binary" } else { "set up" });
         let polls = self.scenario.polls;
         let for_old_binary = self.options.old_binary.is_some();
-        for index in 0..=usize::from(self.scenario.tenants) {
+        let table_count = if self.scenario.tenants { 2 } else { 1 };
+        for index in 0..table_count {
             let mut shape = Shape::random(&mut self.rng, polls, for_old_binary);
-            shape.xid |= self.scenario.is_recoverable;
-            shape.seq |= self.scenario.is_recoverable;
-            let table = self.create_table(index > 0, shape)?;
+            if self.scenario.is_recoverable {
+                shape.xid = true;
+                shape.seq = true;
+            }
+            let is_tenant = index > 0;
+            let table = self.create_table(is_tenant, shape)?;
             self.write_existing_rows(table)?;
         }
-        let may_send = self.options.enabled.iter().any(|action| action.name == "init");
-        let send = self.rng.random() && may_send;
-        self.add_relay(polls, 0, send)?;
+
+        // `init --existing send` is used only if the action `init` is enabled.
+        let is_init_enabled = self.options.enabled.iter().any(|action| action.name == "init");
+        let sends_existing = self.rng.random() && is_init_enabled;
+        let first_sink = 0;
+        self.add_relay(polls, first_sink, sends_existing)?;
         self.prepare_schedule()?;
         self.await_streaming();
         Ok(())
     }
 
+    /// Performs an action on a random relay. Returns false if it was impossible, and then does not count the step.
     fn perform(&mut self, action: &Action) -> Result<bool> {
         let index = self.pick(&self.live_relays()).ok_or("no relay is left")?;
         let relay = &self.relays[index];
@@ -212,23 +251,26 @@ impl<'a> Walk<'a> {
         let broker = self.scenario.sinks[relay.sink];
         let state = if relay.is_streaming() { "streaming" } else { "not streaming" };
         let shards = relay.shards.to_string();
-        let before = self.steps.len();
+
+        let log_len_before = self.steps.len();
         self.step += 1;
         self.action = action.name;
         let started = Instant::now();
         self.begin_step(&format!("{} r{index} ({mode})", action.name));
-        let heading = self.steps.len();
-        // Written just before the fault, so that events are in flight.
+        let log_len_with_heading = self.steps.len();
+
+        // Write just before the fault, so that events are in flight.
         self.write()?;
         if !(action.run)(self, index)? {
             self.step -= 1;
-            if self.steps.len() == heading {
-                self.steps.truncate(before);
+            if self.steps.len() == log_len_with_heading {
+                self.steps.truncate(log_len_before);
             } else {
                 self.note("not counted");
             }
             return Ok(false);
         }
+
         self.totals.add("actions", action.name, 1);
         let milliseconds = started.elapsed().as_millis().try_into()?;
         self.totals.add("milliseconds by group", action.group, milliseconds);
@@ -239,19 +281,22 @@ impl<'a> Walk<'a> {
         Ok(true)
     }
 
+    /// Ends the faults that are due, restarts missing instances, and usually applies the fixes that the relays report.
     pub fn let_relays_work(&mut self) -> Result {
         if self.rng.random() {
             self.write()?;
         }
         self.end_faults(self.step)?;
-        let is_attended = self.rng.random_bool(0.75);
+
+        let is_operator_present = self.rng.random_bool(0.75);
         for relay in self.live_relays() {
             self.supervise(relay)?;
-            if is_attended && !self.runs_old_binary {
-                self.apply_fixes(relay, "")?;
+            if is_operator_present && !self.runs_old_binary {
+                let additional_fixes = "";
+                self.apply_fixes(relay, additional_fixes)?;
             }
         }
-        if is_attended {
+        if is_operator_present {
             self.await_streaming();
         }
         pause(self.rng.random_range(0..150));
@@ -261,10 +306,15 @@ impl<'a> Walk<'a> {
     /// Gives relays that can run a moment to start, so that the next fault hits them at work.
     fn await_streaming(&mut self) {
         let is_starting = |relay: &mut Relay| {
-            relay.instances.iter_mut().any(|it| !it.frozen && it.process.is_running())
+            relay
+                .instances
+                .iter_mut()
+                .any(|instance| !instance.frozen && instance.process.is_running())
                 && !relay.is_streaming()
         };
-        for _ in 0..if self.faults.is_empty() { 15 } else { 5 } {
+        // An active fault may keep a relay from streaming, so the wait is shorter then.
+        let max_checks = if self.faults.is_empty() { 15 } else { 5 };
+        for _ in 0..max_checks {
             if !self.relays.iter_mut().any(is_starting) {
                 return;
             }
@@ -286,7 +336,7 @@ impl<'a> Walk<'a> {
         choices.choose(&mut self.rng).copied()
     }
 
-    /// Runs and records a statement. Returns false if a lock prevented it.
+    /// Runs SQL and adds it to the step log. Returns false if a lock prevented it.
     pub fn alter(&mut self, sql: &str) -> Result<bool> {
         let done = self.sql.attempt(sql)?;
         if done {
@@ -295,7 +345,7 @@ impl<'a> Walk<'a> {
         Ok(done)
     }
 
-    /// The step, and the time as in the logs.
+    /// Returns the current step and the time of day in UTC, which the processes' logs also use.
     pub fn now(&self) -> String {
         let (hour, minute, second, milli) = OffsetDateTime::now_utc().to_hms_milli();
         format!("#{} {hour:02}:{minute:02}:{second:02}.{milli:03}", self.step)
@@ -305,6 +355,7 @@ impl<'a> Walk<'a> {
         self.steps += &format!("\n    {} {name}", self.now());
     }
 
+    /// Appends a detail to the current line of the step log.
     pub fn note(&mut self, detail: impl AsRef<str>) {
         self.steps += " | ";
         self.steps += detail.as_ref();
