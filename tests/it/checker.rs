@@ -1,4 +1,5 @@
-//! Writers with a known history, and a judge of what arrived.
+//! Checks the delivery guarantees for the integration tests. A `Workload` writes events and records them in a `History`.
+//! `judge` compares that history with the broker's messages, and reports missing, unexpected, reordered and altered events.
 //!
 //! ```text
 //!  Workload ──▶ outbox table ──▶ relay ──▶ broker ──▶ Reader
@@ -8,8 +9,8 @@
 //!                                          ▼ Report
 //! ```
 //!
-//! Neither the writers nor the reader use the relay's code. Whether the judge itself can be trusted
-//! is shown twice: on made-up deliveries (`judge/tests.rs`), and on relays broken on purpose.
+//! Neither the writers nor the reader use the relay's code. The judge itself is tested on synthetic deliveries
+//! (`judge/tests.rs`) and on sabotaged relays.
 
 mod history;
 mod workload;

@@ -1,137 +1,163 @@
-//! `clean` and `drop`: no row goes that anyone still needs.
+//! Tests that `clean` and `drop` on Cassandra never lose a row that a consumer group still needs.
+//!
+//! Each *group* reads the outbox with its own offsets, and the default group is `billing`. A row is *late* if it is inserted
+//! after the relay has read past its offset. A *sweep* reads a period again to find such rows, and the setting `sweeps` says
+//! how long afterwards. By default, the last sweep takes place after an hour, so it never runs during a test.
+//!
+//! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
+//! `$k` in CQL expands to the test's keyspace.
 
 use super::scene::{Scene, command, fails, first_numbers, has_words, succeeds};
 use crate::support::{OutboxRow, Relay, Settings, wait_until};
 
-async fn left(scene: &Scene) -> Vec<u32> {
-    let rows: Vec<(Vec<u8>,)> = scene.keyspace.rows("SELECT value FROM $k.outbox_events").await;
-    let mut numbers: Vec<u32> =
-        rows.into_iter().map(|(it,)| String::from_utf8(it).unwrap().parse().unwrap()).collect();
+async fn left(fixture: &Scene) -> Vec<u32> {
+    let rows: Vec<(Vec<u8>,)> = fixture.keyspace.rows("SELECT value FROM $k.outbox_events").await;
+    let parse_number = |value: Vec<u8>| String::from_utf8(value).unwrap().parse::<u32>().unwrap();
+    let mut numbers: Vec<u32> = rows.into_iter().map(|(value,)| parse_number(value)).collect();
     numbers.sort_unstable();
     numbers
 }
 
-async fn consume(scene: &Scene, settings: &Settings, group: &str, last: &OutboxRow) {
+/// Runs a relay until the offsets of `group` have passed the row `last`, and stops it.
+async fn consume(fixture: &Scene, settings: &Settings, group: &str, last: &OutboxRow) {
     let mut relay = Relay::streaming(settings).await;
-    scene.wait_committed(group, last).await;
+    fixture.wait_committed(group, last).await;
     relay.terminate().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_stay_until_every_group_has_consumed_them() {
-    let scene = Scene::without_group().await;
-    let first = scene.keyspace.insert(OutboxRow::aged(1, 0, 900)).await;
-    scene.keyspace.insert(OutboxRow::aged(2, 0, 600)).await;
-    let last = scene.insert(3, 0).await;
-    let billing = &scene.settings;
-    let audit = &scene.with("group", "audit");
+    // With `--keep 7m`, rows 1 and 2 have expired.
+    let fixture = Scene::without_group().await;
+    let first = fixture.keyspace.insert(OutboxRow::aged(1, 0, 900)).await;
+    fixture.keyspace.insert(OutboxRow::aged(2, 0, 600)).await;
+    let last = fixture.insert(3, 0).await;
+    let billing = &fixture.settings;
+    let audit = &fixture.with("group", "audit");
     succeeds(billing, "init");
     succeeds(audit, "init");
+    // A third group, which has no relay, has read only row 1.
     let legacy = format!(
         "INSERT INTO $k.consumer_lock (group_id, topic, partition_id, offset) VALUES ('legacy', 'orders', 0, {})",
         first.offset
     );
-    scene.keyspace.run(&legacy).await;
-    let clean = || command(billing, "clean --keep 7m").1;
+    fixture.keyspace.run(&legacy).await;
+    let clean = || {
+        let (_exit_code, output) = command(billing, "clean --keep 7m");
+        output
+    };
 
-    consume(&scene, billing, "billing", &last).await;
+    // Nothing is deleted until both relays have read the rows and swept their periods.
+    consume(&fixture, billing, "billing", &last).await;
     has_words(&clean(), &["group `audit`, which has not read them"]);
-    assert_eq!(left(&scene).await, [1, 2, 3]);
-    consume(&scene, audit, "audit", &last).await;
+    assert_eq!(left(&fixture).await, [1, 2, 3]);
+    consume(&fixture, audit, "audit", &last).await;
     has_words(&clean(), &["whose last sweep is pending"]);
-    assert_eq!(left(&scene).await, [1, 2, 3]);
+    assert_eq!(left(&fixture).await, [1, 2, 3]);
+
+    // After the sweeps, row 1 is deleted, and only `legacy` holds back row 2.
     let _relays =
         [billing, audit].map(|it| Relay::start(&it.clone().with("source.cassandra.sweeps", "1s")));
     let text =
         wait_until("the sweeps", async || Some(clean()).filter(|it| it.contains("group `legacy`")))
             .await;
-    assert_eq!(left(&scene).await, [2, 3]);
-    scene.keyspace.run(text.split('`').find(|it| it.starts_with("DELETE")).unwrap()).await;
+    assert_eq!(left(&fixture).await, [2, 3]);
+
+    // The printed fix removes the offset of `legacy`. A dry run then deletes nothing, and a real one deletes row 2.
+    let printed_fix = text.split('`').find(|span| span.starts_with("DELETE")).unwrap();
+    fixture.keyspace.run(printed_fix).await;
     wait_until("the second row to be swept", async || {
-        (!command(billing, "clean --keep 7m --dry-run").1.contains("held back")).then_some(())
+        let (_exit_code, output) = command(billing, "clean --keep 7m --dry-run");
+        (!output.contains("held back")).then_some(())
     })
     .await;
-    assert_eq!(left(&scene).await, [2, 3]);
+    assert_eq!(left(&fixture).await, [2, 3]);
     clean();
-    assert_eq!(left(&scene).await, [3]);
-    assert_eq!(
-        scene
-            .keyspace
-            .rows::<(String, String, i64)>(
-                "SELECT DISTINCT relay, topic, minute FROM $k.pgoutbox_sent"
-            )
-            .await
-            .len(),
-        2
-    );
+    assert_eq!(left(&fixture).await, [3]);
+
+    // `pgoutbox_sent` records the deliveries by minute. Only the minute of row 3 remains, once for each relay.
+    let query = "SELECT DISTINCT relay, topic, minute FROM $k.pgoutbox_sent";
+    let recorded_minutes = fixture.keyspace.rows::<(String, String, i64)>(query).await;
+    assert_eq!(recorded_minutes.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
-    let mut scene = Scene::new().await;
-    let last = scene.insert(1, 0).await;
-    let settings = scene.with("sweeps", "1h");
-    consume(&scene, &settings, "billing", &last).await;
-    scene.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
+    let mut fixture = Scene::new().await;
+    let last = fixture.insert(1, 0).await;
+    let settings = fixture.with("sweeps", "1h");
+    consume(&fixture, &settings, "billing", &last).await;
+    fixture.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
     fails(&settings, "drop", &["1 undelivered late row"]);
-    // Before the group's start, so that no scheduled sweep ever covers it.
-    scene.keyspace.insert(OutboxRow::aged(3, 1, 86_400)).await;
+    // This row precedes the group's start, so no scheduled sweep ever covers it.
+    fixture.keyspace.insert(OutboxRow::aged(3, 1, 86_400)).await;
 
-    has_words(&command(&settings, "clean --keep 7m").1, &["whose sweeps have missed them"]);
+    let (_exit_code, output) = command(&settings, "clean --keep 7m");
+    has_words(&output, &["whose sweeps have missed them"]);
     fails(&settings, "drop", &["2 undelivered late rows"]);
 
+    // While the relay skips its sweeps, the late rows are neither delivered nor deleted.
     let mut sabotaged = settings.clone();
     sabotaged.sabotage = Some("skip_sweep");
     let mut relay = Relay::streaming(&sabotaged).await;
-    has_words(&command(&settings, "clean --keep 7m").1, &["whose sweeps have missed them"]);
-    scene.wait_committed("billing", &OutboxRow::new(0, 0)).await;
+    let (_exit_code, output) = command(&settings, "clean --keep 7m");
+    has_words(&output, &["whose sweeps have missed them"]);
+    let row_at_current_time = OutboxRow::new(0, 0);
+    fixture.wait_committed("billing", &row_at_current_time).await;
     relay.terminate().await;
     assert_eq!(
-        (left(&scene).await, first_numbers(scene.reader.read_to_end())),
+        (left(&fixture).await, first_numbers(fixture.reader.read_to_end())),
         (vec![1, 2, 3], vec![1])
     );
 
+    // An intact relay delivers them, oldest first, and then they can be deleted.
     let mut relay = Relay::streaming(&settings).await;
-    scene.delivers(&[1, 3, 2]);
+    fixture.delivers(&[1, 3, 2]);
     relay.terminate().await;
-    let _relay = Relay::streaming(&scene.with("sweeps", "1s")).await;
+    let _relay = Relay::streaming(&fixture.with("sweeps", "1s")).await;
     wait_until("the rows to be deleted", async || {
         command(&settings, "clean --keep 7m");
-        (left(&scene).await == [1]).then_some(())
+        (left(&fixture).await == [1]).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_group_or_pruned_topic_resumes_where_its_sweeps_were() {
-    let mut scene = Scene::new().await;
-    let first = scene.insert(1, 0).await;
-    let settings = scene.settings.clone();
+    let mut fixture = Scene::new().await;
+    let first = fixture.insert(1, 0).await;
+    let settings = fixture.settings.clone();
     let mut relay = Relay::streaming(&settings).await;
-    scene.wait_committed("billing", &first).await;
+    fixture.wait_committed("billing", &first).await;
     fails(&settings, "drop --shard 0", &["removes all shards", "is in use by pid"]);
     relay.terminate().await;
+
+    // `drop` leaves only a `handover` row, from which the group's next relay resumes the sweeps.
     succeeds(&settings, "drop");
     assert_eq!(
-        scene.keyspace.rows::<(String,)>("SELECT kind FROM $k.pgoutbox_state").await,
+        fixture.keyspace.rows::<(String,)>("SELECT kind FROM $k.pgoutbox_state").await,
         [("handover".to_owned(),)]
     );
-    assert_eq!(scene.keyspace.rows::<(String,)>("SELECT relay FROM $k.pgoutbox_sent").await, []);
+    assert_eq!(fixture.keyspace.rows::<(String,)>("SELECT relay FROM $k.pgoutbox_sent").await, []);
     fails(&settings, "run", &["has no relay state", "pgoutbox init"]);
     fails(
-        &scene.with("table", "other"),
+        &fixture.with("table", "other"),
         "init --create-table",
         &["belong to table `outbox_events`"],
     );
 
+    // After a new `init`, the relay finds a late row from before the drop.
     succeeds(&settings, "init");
-    scene.keyspace.insert(OutboxRow::aged(2, 1, 600)).await;
+    fixture.keyspace.insert(OutboxRow::aged(2, 1, 600)).await;
     let mut relay = Relay::streaming(&settings).await;
-    scene.delivers(&[1, 2]);
-    scene.wait_committed("billing", &OutboxRow::new(0, 0)).await;
+    fixture.delivers(&[1, 2]);
+    let row_at_current_time = OutboxRow::new(0, 0);
+    fixture.wait_committed("billing", &row_at_current_time).await;
     relay.terminate().await;
-    succeeds(&scene.with("topics", "other"), "init --prune");
-    scene.keyspace.insert(OutboxRow::aged(3, 1, 300)).await;
-    let _relay = Relay::streaming(&scene.with("sweeps", "1s")).await;
-    scene.delivers(&[1, 2, 3]);
+
+    // `init --prune` removes the state of the topic `orders`. Once it is configured again, its late row is found too.
+    succeeds(&fixture.with("topics", "other"), "init --prune");
+    fixture.keyspace.insert(OutboxRow::aged(3, 1, 300)).await;
+    let _relay = Relay::streaming(&fixture.with("sweeps", "1s")).await;
+    fixture.delivers(&[1, 2, 3]);
 }

@@ -1,4 +1,7 @@
-//! A keyspace, a Kafka topic of one partition, and the commands between them.
+//! Provides the fixture of the Cassandra tests, and functions that run `pgoutbox` commands and check their output.
+//!
+//! Each row's payload is its *event number*, and its *offset* is its `timeuuid`. A *group* is a consumer of the outbox that
+//! commits its offsets to the table `consumer_lock`. `$k` in CQL expands to the test's keyspace.
 
 use std::collections::HashSet;
 
@@ -9,6 +12,7 @@ use crate::support::{
     Keyspace, OutboxRow, Reader, Record, Relay, Settings, Topics, kafka_brokers, wait_while_moving,
 };
 
+/// A keyspace, a Kafka topic with one partition, and the settings of a relay between them.
 pub(super) struct Scene {
     pub(super) keyspace: Keyspace,
     pub(super) topics: Topics,
@@ -17,20 +21,22 @@ pub(super) struct Scene {
 }
 
 impl Scene {
-    /// With its tables and group.
+    /// Creates the tables and initializes the relay's group.
     pub(super) async fn new() -> Self {
-        let scene = Self::on(Keyspace::create().await).await;
-        succeeds(&scene.settings, "init --create-table");
-        scene
+        let fixture = Self::on(Keyspace::create().await).await;
+        succeeds(&fixture.settings, "init --create-table");
+        fixture
     }
 
-    /// With its tables, but without a group: rows can be older than `init`.
+    /// Creates the tables but not the group, so that a test can insert rows before it runs `init`.
     pub(super) async fn without_group() -> Self {
-        let scene = Self::on(Keyspace::create().await).await;
-        scene.keyspace.run(&succeeds(&scene.settings, "init --create-table --print")).await;
-        scene
+        let fixture = Self::on(Keyspace::create().await).await;
+        let schema_cql = succeeds(&fixture.settings, "init --create-table --print");
+        fixture.keyspace.run(&schema_cql).await;
+        fixture
     }
 
+    /// Uses `keyspace` as it is, and creates only the Kafka topic.
     pub(super) async fn on(keyspace: Keyspace) -> Self {
         let topics = Topics::new(&kafka_brokers(), "cassandra");
         topics.create("orders", 1, 1, &[]).await;
@@ -42,17 +48,18 @@ impl Scene {
         }
     }
 
-    /// The settings with another value under `source.cassandra`, for another process.
+    /// Returns the settings with `source.cassandra.<key>` changed, and with a free HTTP port for a second process.
     pub(super) fn with(&self, key: &str, value: impl Into<Value>) -> Settings {
         self.settings.clone().with(&format!("source.cassandra.{key}"), value).with_free_http_port()
     }
 
-    /// Inserts a row within the delay, however long that takes: the relay must not be running.
+    /// Inserts event number `n` with key number `key` and the current time. Call this while no relay runs: if the insert took
+    /// longer than the `delay` setting, a running relay would already have read past the row.
     pub(super) async fn insert(&self, n: u32, key: u32) -> OutboxRow {
         self.keyspace.insert(OutboxRow::new(n, key)).await
     }
 
-    /// Waits for the last expected event, then compares the first deliveries.
+    /// Waits for all of these event numbers, and asserts that exactly they arrived, in this order. Ignores duplicates.
     #[track_caller]
     pub(super) fn delivers(&mut self, expected: &[u32]) {
         let records = self.reader.read_until(&format!("events {expected:?}"), |records| {
@@ -62,7 +69,7 @@ impl Scene {
         assert_eq!(first_numbers(records), expected);
     }
 
-    /// Cleans until this many rows match the CQL `condition`.
+    /// Repeats `pgoutbox clean` until exactly `rows` rows match `condition`, which is a CQL `WHERE` clause or empty.
     pub(super) async fn clean_until(&self, condition: &str, rows: i64) {
         let query = format!("SELECT count(*) FROM $k.outbox_events {condition}");
         wait_while_moving("retention", async || {
@@ -72,7 +79,7 @@ impl Scene {
         .await;
     }
 
-    /// The numbers of the resent records.
+    /// Returns the event numbers of the records that a resend has produced.
     pub(super) fn resent(&mut self) -> Vec<u32> {
         self.reader
             .read_to_end()
@@ -82,7 +89,7 @@ impl Scene {
             .collect()
     }
 
-    /// The group's offset in the lock table, by partition.
+    /// Returns the group's committed offsets in partition order, with `None` for a partition without one.
     pub(super) async fn offsets(&self, group: &str) -> Vec<Option<CqlTimeuuid>> {
         let query = format!(
             "SELECT partition_id, offset FROM $k.consumer_lock WHERE group_id = '{group}' ALLOW FILTERING"
@@ -96,7 +103,9 @@ impl Scene {
     pub(super) async fn wait_committed(&self, group: &str, row: &OutboxRow) {
         wait_while_moving("the offsets to pass a row", async || {
             let offsets = self.offsets(group).await;
-            let is_past = offsets.len() == 4 && offsets.iter().all(|it| *it >= Some(row.offset));
+            let has_all_partitions = offsets.len() == OutboxRow::PARTITIONS as usize;
+            let is_past = has_all_partitions
+                && offsets.iter().all(|offset| offset.is_some_and(|offset| offset >= row.offset));
             if is_past { Ok(()) } else { Err(offsets) }
         })
         .await;
@@ -107,12 +116,13 @@ pub(super) fn number(record: &Record) -> u32 {
     record.text().parse().unwrap()
 }
 
+/// Returns the event numbers in the order of their first delivery. Tombstones are ignored.
 pub(super) fn first_numbers(records: &[Record]) -> Vec<u32> {
     let mut seen = HashSet::new();
     records.iter().filter(|it| it.value.is_some()).map(number).filter(|n| seen.insert(*n)).collect()
 }
 
-/// The exit code and both streams of a command whose words are separated by spaces.
+/// Runs `pgoutbox` with the space-separated arguments in `line`. Returns the exit code, and stdout followed by stderr.
 pub(super) fn command(settings: &Settings, line: &str) -> (i32, String) {
     let words: Vec<_> = line.split(' ').collect();
     let output = tokio::task::block_in_place(|| Relay::subcommand(settings, words[0], &words[1..]));
@@ -122,6 +132,7 @@ pub(super) fn command(settings: &Settings, line: &str) -> (i32, String) {
     )
 }
 
+/// Runs a `pgoutbox` command, asserts that it succeeds, and returns its output.
 #[track_caller]
 pub(super) fn succeeds(settings: &Settings, line: &str) -> String {
     let (code, text) = command(settings, line);
@@ -129,6 +140,7 @@ pub(super) fn succeeds(settings: &Settings, line: &str) -> String {
     text
 }
 
+/// Runs a `pgoutbox` command, asserts that it fails and prints all of `words`, and returns its output.
 #[track_caller]
 pub(super) fn fails(settings: &Settings, line: &str, words: &[&str]) -> String {
     let (code, text) = command(settings, line);

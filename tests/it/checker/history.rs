@@ -1,4 +1,5 @@
-//! What was written, and in which order it was committed.
+//! Records which events a test's writers committed, in which order, and which they rolled back.
+//! The checker compares the broker's messages with this record.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,11 +14,11 @@ pub(crate) struct Event {
     pub(crate) event_type: String,
     /// The payload as PostgreSQL prints it.
     pub(crate) payload: String,
-    /// Place among all committed events of the same aggregate, in commit order and without gaps.
+    /// The event's sequence number within its aggregate. Committed events are numbered in commit order, without gaps.
     pub(crate) n: i64,
 }
 
-/// All that writers did.
+/// The committed and rolled-back events of one or more writers, by event ID.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     committed: HashMap<Uuid, Event>,
@@ -25,23 +26,23 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Adds what was committed.
+    /// Records events as committed.
     pub(crate) fn commit(&mut self, events: impl IntoIterator<Item = Event>) {
         self.committed.extend(events.into_iter().map(|event| (event.id, event)));
     }
 
-    /// Adds what was rolled back, by a transaction or to a savepoint.
+    /// Records events as rolled back, with their transaction or to a savepoint.
     pub(crate) fn roll_back(&mut self, events: impl IntoIterator<Item = Event>) {
         self.rolled_back.extend(events.into_iter().map(|event| event.id));
     }
 
-    /// Joins the history of another writer.
+    /// Adds the history of another writer.
     pub(crate) fn merge(&mut self, other: Self) {
         self.committed.extend(other.committed);
         self.rolled_back.extend(other.rolled_back);
     }
 
-    /// What was committed of one aggregate type: for a relay that sends each its own way.
+    /// Returns a copy whose committed events are limited to one aggregate type, for tests that route each type differently.
     pub(crate) fn of_type(&self, aggregate_type: &str) -> Self {
         let is_of_type = |event: &&Event| event.aggregate_type == aggregate_type;
         let mut part = Self { rolled_back: self.rolled_back.clone(), ..Self::default() };
@@ -49,27 +50,25 @@ impl History {
         part
     }
 
-    /// Committed events in no order.
+    /// Returns the committed events in arbitrary order.
     pub(crate) fn committed(&self) -> impl Iterator<Item = &Event> {
         self.committed.values()
     }
 
-    /// Number of committed events.
+    /// Returns the number of committed events.
     pub(crate) fn len(&self) -> usize {
         self.committed.len()
     }
 
-    /// A committed event.
+    /// Returns the event with this ID if it was committed.
     pub(crate) fn get(&self, id: &Uuid) -> Option<&Event> {
         self.committed.get(id)
     }
 
-    /// Whether the row was written and taken back.
     pub(crate) fn was_rolled_back(&self, id: &Uuid) -> bool {
         self.rolled_back.contains(id)
     }
 
-    /// Number of rows that were taken back.
     pub(crate) fn rolled_back(&self) -> usize {
         self.rolled_back.len()
     }

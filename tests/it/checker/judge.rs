@@ -1,4 +1,5 @@
-//! Compares what arrived with what was written. Pure: no broker, no clock.
+//! Compares the messages that a consumer received with the events that a test wrote, and reports each violation of
+//! at-least-once, in-order delivery. It performs no I/O, so the tests of every broker share it.
 
 #[cfg(test)]
 mod tests;
@@ -10,87 +11,93 @@ use uuid::Uuid;
 
 use super::{Event, History};
 
-/// One message as a consumer got it, whatever the broker.
+/// One message as a consumer received it, in a form that is independent of the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Delivery {
-    /// From the message's id; `None` where it has none, or one that is no UUID.
+    /// The event ID, or `None` if the message has no ID or its ID is not a UUID.
     pub(crate) id: Option<Uuid>,
     pub(crate) lane: Lane,
-    /// The rest, as it must be in every copy.
+    /// The content, which must be identical in every duplicate.
     pub(crate) content: Content,
 }
 
-/// Where order is promised: a topic's partition, or a queue and 0.
+/// The scope within which a broker keeps order, as `(topic, partition)` or `(queue, 0)`.
 pub(crate) type Lane = (String, i32);
 
-/// All of a message that the relay is responsible for.
+/// The parts of a message that the relay sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Content {
     /// The message key, or the routing key.
     pub(crate) key: Option<Vec<u8>>,
     pub(crate) value: Option<Vec<u8>>,
-    /// Headers, and what else the broker's messages have of that kind.
+    /// The names and values of the headers and of similar metadata, such as AMQP properties. `None` is a null value.
     pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
+    /// The timestamp in the broker's own unit. It is only compared between duplicates.
     pub(crate) timestamp: Option<i64>,
 }
 
-/// The verdicts. Each list names events by their ids, as the log has them.
+/// The result of [`judge`]. The lists name events by ID, so that they can be found in the relay's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
-    /// Number of committed events.
+    /// The number of committed events.
     pub(crate) written: usize,
-    /// Number of them that arrived everywhere, at least once.
+    /// The number of committed events that reached each of their destinations at least once.
     pub(crate) delivered: usize,
-    /// Number of further copies: legal, as long as they are equal.
+    /// The number of repeated deliveries. They are allowed if they equal the first one.
     pub(crate) duplicates: usize,
-    /// Committed, and never arrived at one of its destinations.
+    /// Committed events that did not reach one of their destinations.
     pub(crate) missing: Vec<Uuid>,
-    /// Arrived, though it was rolled back, never written, or meant for another destination.
+    /// Descriptions of messages whose event was rolled back, never written, or meant for another destination.
     pub(crate) unexpected: Vec<String>,
-    /// First occurrence came after that of a later event of its ordering key.
+    /// Events that first arrived after a later event of their ordering key, or in another lane than its first event.
     pub(crate) reordered: Vec<Uuid>,
-    /// Key, value or headers are not what the row says.
+    /// Events whose key, value or headers do not match their row.
     pub(crate) altered: Vec<Uuid>,
-    /// A copy that differs from the first one.
+    /// Events with a duplicate that differs from the first delivery.
     pub(crate) changed_duplicates: Vec<Uuid>,
-    /// The last record of its ordering key, and not its newest event: who keeps only the last one of each key, as a
-    /// compacted topic does, is left with this. Legal where a connection was lost with an event under way.
+    /// Events that are the last record of their ordering key but not its newest event, so that a compacted topic would keep
+    /// an outdated value. This is allowed if a connection was lost while an event was in flight.
     pub(crate) stale: Vec<Uuid>,
 }
 
-/// Judges deliveries, given lane by lane in the order of each lane's log.
+/// Checks `deliveries` against `history`. The deliveries of each lane must be in the order of its log.
 ///
-/// `destinations` gives the topics and queues of an event, and what it must be like in each. They may
-/// be of several brokers.
+/// `destinations` returns the message that an event must produce in each of its topics and queues, which may belong to
+/// different brokers.
 pub(crate) fn judge(
     history: &History,
     deliveries: &[Delivery],
     destinations: impl Fn(&Event) -> Vec<Expected>,
 ) -> Report {
     let mut report = Report { written: history.len(), ..Report::default() };
-    let mut first: HashMap<(&str, Uuid), &Delivery> = HashMap::new();
+    // The key is the destination and the event ID.
+    let mut first_deliveries: HashMap<(&str, Uuid), &Delivery> = HashMap::new();
     let mut order = Order::default();
-    let mut ends = Ends::default();
+    let mut last_records = Ends::default();
+
     for delivery in deliveries {
         let Some(event) = delivery.id.and_then(|id| history.get(&id)) else {
             report.unexpected.push(describe(history, delivery));
             continue;
         };
-        let place = delivery.lane.0.as_str();
-        let expected = destinations(event).into_iter().find(|e| e.destination == place);
+        let destination = delivery.lane.0.as_str();
+        let expected =
+            destinations(event).into_iter().find(|candidate| candidate.destination == destination);
         let Some(expected) = expected else {
-            report.unexpected.push(format!("{} in {place}", event.id));
+            report.unexpected.push(format!("{} in {destination}", event.id));
             continue;
         };
-        ends.pass(event, delivery);
-        if let Some(earlier) = first.get(&(place, event.id)) {
+
+        last_records.pass(event, delivery);
+        if let Some(earlier) = first_deliveries.get(&(destination, event.id)) {
             report.duplicates += 1;
             if earlier.content != delivery.content {
                 report.changed_duplicates.push(event.id);
             }
             continue;
         }
-        first.insert((place, event.id), delivery);
+
+        first_deliveries.insert((destination, event.id), delivery);
         if !expected.matches(event, &delivery.content) {
             report.altered.push(event.id);
         }
@@ -98,63 +105,70 @@ pub(crate) fn judge(
             report.reordered.push(event.id);
         }
     }
+
     for event in history.committed() {
-        let arrived = |e: &Expected| first.contains_key(&(e.destination.as_str(), event.id));
+        let arrived = |candidate: &Expected| {
+            first_deliveries.contains_key(&(candidate.destination.as_str(), event.id))
+        };
         if destinations(event).iter().all(arrived) {
             report.delivered += 1;
         } else {
             report.missing.push(event.id);
         }
     }
-    report.stale = ends.stale();
+    report.stale = last_records.stale();
     report
 }
 
-/// Where an event belongs, and what must be beside its payload.
+/// The message that an event must produce at one destination. Its value must be the event's payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Expected {
-    /// Topic or queue.
+    /// The name of the topic or queue.
     pub(crate) destination: String,
     pub(crate) key: Option<Vec<u8>>,
-    /// Headers that must be there; others may be.
+    /// The names and values of the required headers. The message may have others too.
     pub(crate) headers: Vec<(String, Vec<u8>)>,
 }
 
 impl Expected {
     fn matches(&self, event: &Event, content: &Content) -> bool {
-        let has = |(name, value): &(String, Vec<u8>)| {
-            content.headers.iter().any(|(n, v)| n == name && v.as_ref() == Some(value))
+        let has_header = |(name, value): &(String, Vec<u8>)| {
+            content.headers.iter().any(|(found_name, found_value)| {
+                found_name == name && found_value.as_ref() == Some(value)
+            })
         };
         content.key == self.key
             && content.value.as_deref() == Some(event.payload.as_bytes())
-            && self.headers.iter().all(has)
+            && self.headers.iter().all(has_header)
     }
 }
 
-/// How far each aggregate has come at each destination.
+/// Tracks the order of first deliveries, by destination, aggregate type and aggregate ID.
 #[derive(Default)]
 struct Order<'a>(HashMap<(&'a str, &'a str, &'a str), Reached<'a>>);
 
-/// The latest event so far, and the lane that the first one came by.
+/// How far one aggregate has been delivered to one destination.
 struct Reached<'a> {
+    /// The highest sequence number so far. `Event::n` numbers an aggregate's events in commit order.
     n: i64,
+    /// The lane in which the aggregate's first event arrived.
     lane: &'a Lane,
 }
 
 impl<'a> Order<'a> {
-    /// Whether this first occurrence comes after those of all earlier events, in the same lane:
-    /// order between two lanes is nobody's promise, so an aggregate must stay in one.
+    /// Records an event's first delivery, and returns whether it is in order: newer than the aggregate's earlier deliveries,
+    /// and in the same lane. An aggregate must stay in one lane, because no broker keeps order between lanes.
     fn follows(&mut self, event: &'a Event, delivery: &'a Delivery) -> bool {
         let lane = &delivery.lane;
         let key = (lane.0.as_str(), event.aggregate_type.as_str(), event.aggregate_id.as_str());
-        let reached = self.0.entry(key).or_insert(Reached { n: event.n - 1, lane });
-        let follows = event.n > reached.n && reached.lane == lane;
-        reached.n = event.n.max(reached.n);
-        follows
+        let progress = self.0.entry(key).or_insert(Reached { n: event.n - 1, lane });
+        let is_in_order = event.n > progress.n && progress.lane == lane;
+        progress.n = event.n.max(progress.n);
+        is_in_order
     }
 }
 
-/// The newest event and the last record of each aggregate in each lane.
+/// Maps a lane, an aggregate type and an aggregate ID to the highest sequence number and the event that arrived last.
 #[derive(Default)]
 struct Ends<'a>(HashMap<(&'a Lane, &'a str, &'a str), (i64, &'a Event)>);
 
@@ -166,9 +180,10 @@ impl<'a> Ends<'a> {
         *last = event;
     }
 
+    /// Returns the events that arrived last for their aggregate, although a newer one had arrived before.
     fn stale(self) -> Vec<Uuid> {
-        let ends = self.0.into_values();
-        ends.filter(|(newest, last)| last.n < *newest).map(|(_, last)| last.id).collect()
+        let aggregates = self.0.into_values();
+        aggregates.filter(|(newest, last)| last.n < *newest).map(|(_, last)| last.id).collect()
     }
 }
 
@@ -181,7 +196,7 @@ fn describe(history: &History, delivery: &Delivery) -> String {
 }
 
 impl Report {
-    /// Whether every verdict is good.
+    /// Returns whether no guarantee is violated. Identical duplicates and stale last records are allowed.
     pub(crate) fn is_clean(&self) -> bool {
         self.missing.is_empty()
             && self.unexpected.is_empty()
@@ -190,16 +205,12 @@ impl Report {
             && self.changed_duplicates.is_empty()
     }
 
-    /// # Panics
-    ///
-    /// Unless every verdict is good.
+    /// Panics if a guarantee is violated.
     pub(crate) fn assert_clean(&self) {
         assert!(self.is_clean(), "{self}");
     }
 
-    /// # Panics
-    ///
-    /// Unless every verdict is good, and the last record of each key is its newest event.
+    /// Panics if a guarantee is violated, or if the last record of a key is not its newest event.
     pub(crate) fn assert_newest_last(&self) {
         assert!(self.is_clean() && self.stale.is_empty(), "{self}");
     }
@@ -221,6 +232,8 @@ impl fmt::Display for Report {
             self.changed_duplicates.len(),
             self.stale.len()
         )?;
+
+        // Show up to three examples of each kind of violation.
         let examples = |ids: &[Uuid]| ids.iter().take(3).map(Uuid::to_string).collect::<Vec<_>>();
         let unexpected = self.unexpected.iter().take(3).cloned().collect();
         let lists = [

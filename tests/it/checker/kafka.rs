@@ -1,4 +1,4 @@
-//! From records of Kafka to what the judge judges.
+//! Reads Kafka records and converts them for `judge`, which checks deliveries against the history of a test's writes.
 
 use std::collections::HashSet;
 
@@ -7,25 +7,25 @@ use uuid::Uuid;
 use super::{Content, Delivery, Event, Expected, History, Report, judge};
 use crate::support::{Reader, Record, Topics};
 
-/// Records as deliveries, each partition in the order of its log.
+/// Converts records to deliveries, sorted by topic, partition and offset.
 pub(crate) fn record_deliveries(records: &[Record]) -> Vec<Delivery> {
     let mut records: Vec<&Record> = records.iter().collect();
     records.sort_by_key(|record| (&record.topic, record.partition, record.offset));
     records.into_iter().map(delivery).collect()
 }
 
-/// Reads until every committed event has come at least once, and then what else is in the log.
+/// Reads until every committed event has arrived at least once, and then to the end of each partition.
 pub(crate) fn read_all<'a>(history: &History, reader: &'a mut Reader) -> &'a [Record] {
     let mut missing: HashSet<Uuid> = history.committed().map(|event| event.id).collect();
-    let mut seen = 0;
-    let what = format!("all of {} events", history.len());
-    reader.read_until(&what, |records| {
-        for record in &records[seen..] {
+    let mut checked_count = 0;
+    let description = format!("all of {} events", history.len());
+    reader.read_until(&description, |records| {
+        for record in &records[checked_count..] {
             if let Some(id) = id(record) {
                 missing.remove(&id);
             }
         }
-        seen = records.len();
+        checked_count = records.len();
         missing.is_empty()
     });
     reader.read_to_end()
@@ -37,7 +37,7 @@ pub(crate) fn judge_topics(history: &History, records: &[Record], topics: &Topic
     judge(history, &record_deliveries(records), |event| vec![in_topic(event, topics)])
 }
 
-/// What the default route makes of an event.
+/// Returns the record that the default route must produce for an event.
 pub(crate) fn in_topic(event: &Event, topics: &Topics) -> Expected {
     Expected {
         destination: topics.name(&event.aggregate_type),

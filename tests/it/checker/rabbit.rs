@@ -1,4 +1,7 @@
-//! From messages of RabbitMQ to what the judge judges.
+//! Reads RabbitMQ messages and converts them for `judge`, which checks deliveries against the history of a test's writes.
+//!
+//! The tests' *standard layout* has one queue per aggregate type, which is also the queue's name and routing key.
+//! AMQP properties are compared as pseudo-headers whose names begin with a colon.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -7,15 +10,15 @@ use uuid::Uuid;
 use super::{Content, Delivery, Event, Expected, History, Report, judge};
 use crate::support::{EXCHANGE, Message, RabbitReader};
 
-/// Messages as deliveries, each queue in its order.
+/// Converts messages to deliveries, grouped by queue. The order within each queue is kept.
 pub(crate) fn message_deliveries(messages: &[Message]) -> Vec<Delivery> {
     let mut messages: Vec<&Message> = messages.iter().collect();
     messages.sort_by_key(|message| &message.queue);
     messages.into_iter().map(delivery).collect()
 }
 
-/// Reads until every committed event has come at least once to each of its queues that the reader
-/// reads, and then what else is there.
+/// Reads until every committed event has arrived at least once in each queue that `queues` returns for it, and then drains
+/// the queues. Queues that `reader` does not consume are ignored.
 pub(crate) async fn read_queues_of<'a>(
     history: &History,
     reader: &'a mut RabbitReader,
@@ -23,26 +26,27 @@ pub(crate) async fn read_queues_of<'a>(
 ) -> &'a [Message] {
     let mut missing = Missing::default();
     for event in history.committed() {
-        let own = queues(event).into_iter().filter(|expected| reader.reads(&expected.destination));
-        missing.0.extend(own.map(|expected| (expected.destination, event.id)));
+        let consumed =
+            queues(event).into_iter().filter(|expected| reader.reads(&expected.destination));
+        missing.0.extend(consumed.map(|expected| (expected.destination, event.id)));
     }
-    let mut seen = 0;
-    let what = format!("all of {} messages", missing.0.len());
+    let mut checked_count = 0;
+    let description = format!("all of {} messages", missing.0.len());
     reader
-        .read_until(&what, |messages| {
-            for message in &messages[seen..] {
+        .read_until(&description, |messages| {
+            for message in &messages[checked_count..] {
                 if let Some(id) = id(message) {
                     missing.0.remove(&(message.queue.clone(), id));
                 }
             }
-            seen = messages.len();
+            checked_count = messages.len();
             missing.0.is_empty()
         })
         .await;
     reader.read_to_end().await
 }
 
-/// What has not come yet, by queue. A test that waited in vain tells it.
+/// The queue and event ID of each outstanding message. If the test panics, up to five per queue are printed.
 #[derive(Default)]
 struct Missing(HashSet<(String, Uuid)>);
 
@@ -61,7 +65,7 @@ impl Drop for Missing {
     }
 }
 
-/// The same for the cases' layout.
+/// Reads until every committed event has arrived in its queue of the standard layout, and then drains the queues.
 pub(crate) async fn read_queues<'a>(
     history: &History,
     reader: &'a mut RabbitReader,
@@ -69,18 +73,17 @@ pub(crate) async fn read_queues<'a>(
     read_queues_of(history, reader, |event| vec![in_queue(event)]).await
 }
 
-/// Judges a relay with the cases' layout: a queue for each aggregate type, which is also the routing
-/// key, and the headers `id` and `eventType`.
+/// Checks the messages of a relay that uses the standard layout and sets the headers `id` and `eventType`.
 pub(crate) fn judge_queues(history: &History, messages: &[Message]) -> Report {
     judge(history, &message_deliveries(messages), |event| vec![in_queue(event)])
 }
 
-/// What the cases' layout makes of an event.
+/// Returns the message that an event must produce in the standard layout.
 pub(crate) fn in_queue(event: &Event) -> Expected {
     by_key(event, &event.aggregate_type, &event.aggregate_type)
 }
 
-/// An event in a queue that it got into by a routing key of [`EXCHANGE`].
+/// Returns the message that `queue` must receive if the event is published to [`EXCHANGE`] with `routing_key`.
 pub(crate) fn by_key(event: &Event, queue: &str, routing_key: &str) -> Expected {
     let headers = [
         ("id", event.id.to_string()),
@@ -88,6 +91,7 @@ pub(crate) fn by_key(event: &Event, queue: &str, routing_key: &str) -> Expected 
         (":exchange", EXCHANGE.to_owned()),
         (":type", event.event_type.clone()),
         (":content-type", "application/json".to_owned()),
+        // Delivery mode 2 means persistent.
         (":delivery-mode", "2".to_owned()),
     ];
     Expected {
@@ -106,6 +110,7 @@ fn delivery(message: &Message) -> Delivery {
     headers.extend(properties(message));
     Delivery {
         id: id(message),
+        // A queue has no partitions, so it counts as partition 0.
         lane: (message.queue.clone(), 0),
         content: Content {
             key: Some(message.routing_key.clone().into_bytes()),
@@ -116,7 +121,7 @@ fn delivery(message: &Message) -> Delivery {
     }
 }
 
-/// What is not in a header, as headers whose names begin with a colon.
+/// Returns the exchange and each property that is set, as the name and value of a pseudo-header.
 fn properties(message: &Message) -> impl Iterator<Item = (String, Option<Vec<u8>>)> {
     let properties = &message.properties;
     let text = |text: &Option<lapin::types::ShortString>| text.as_ref().map(ToString::to_string);

@@ -1,13 +1,14 @@
-//! Each verdict on made-up deliveries: a judge that always nods proves nothing.
+//! Tests on synthetic deliveries that `judge` detects each kind of violation, because the other tests rely on it to fail.
 
 use uuid::Uuid;
 
 use super::{Content, Delivery, Expected, Report, judge};
 use crate::checker::{Event, History};
 
-/// Two aggregates with three events each, one rolled-back row, and the deliveries of a good relay.
+/// The aggregates `a` and `b` with three events each, one rolled-back row, and the deliveries of a correct relay.
 struct Story {
     history: History,
+    /// Indexes 0 to 5 initially hold a1, b1, a2, b2, a3 and b3. A delivery's `lane` is its topic and partition.
     deliveries: Vec<Delivery>,
 }
 
@@ -27,17 +28,18 @@ impl Story {
         judge(&self.history, &self.deliveries, |event| vec![expected(event)])
     }
 
-    /// Adds a copy of a delivery at the end and returns it.
+    /// Appends a duplicate of the delivery at `index`, and returns the duplicate.
     fn resend(&mut self, index: usize) -> &mut Delivery {
         self.deliveries.push(self.deliveries[index].clone());
         self.deliveries.last_mut().unwrap()
     }
 }
 
+/// Returns the `n`th event of an aggregate, with a unique ID that is derived from both arguments.
 fn event(aggregate_id: &str, n: i64) -> Event {
-    let first = u128::from(aggregate_id.as_bytes()[0]);
+    let first_letter = u128::from(aggregate_id.as_bytes()[0]);
     Event {
-        id: Uuid::from_u128(first * 1000 + u128::try_from(n).unwrap()),
+        id: Uuid::from_u128(first_letter * 1000 + u128::try_from(n).unwrap()),
         aggregate_type: "order".to_owned(),
         aggregate_id: aggregate_id.to_owned(),
         event_type: "created".to_owned(),
@@ -76,29 +78,29 @@ fn a_good_relay_is_found_good() {
 
 #[test]
 fn equal_copies_are_counted_and_legal_even_after_later_events() {
-    let mut story = Story::new();
-    story.resend(0);
-    story.resend(0);
-    let report = story.judge();
+    let mut fixture = Story::new();
+    fixture.resend(0);
+    fixture.resend(0);
+    let report = fixture.judge();
     assert!(report.is_clean(), "{report}");
     assert_eq!(report.duplicates, 2);
 }
 
 #[test]
 fn a_key_whose_last_record_is_an_older_event_ends_stale() {
-    let mut story = Story::new();
-    story.resend(2);
-    assert_eq!(story.judge().stale, [event("a", 2).id]);
-    // Sent again to its end, as after a restart, it is as it should be.
-    story.resend(4);
-    assert!(story.judge().stale.is_empty());
+    let mut fixture = Story::new();
+    fixture.resend(2);
+    assert_eq!(fixture.judge().stale, [event("a", 2).id]);
+    // Once a3 is redelivered too, as after a restart, the key ends on its newest event again.
+    fixture.resend(4);
+    assert!(fixture.judge().stale.is_empty());
 }
 
 #[test]
 fn a_committed_row_that_did_not_arrive_is_missing() {
-    let mut story = Story::new();
-    let lost = story.deliveries.remove(5);
-    let report = story.judge();
+    let mut fixture = Story::new();
+    let lost = fixture.deliveries.remove(5);
+    let report = fixture.judge();
     assert_eq!(report, Report { missing: vec![lost.id.unwrap()], ..report.clone() });
     assert!(!report.is_clean());
     assert_eq!(report.delivered, 5);
@@ -106,77 +108,80 @@ fn a_committed_row_that_did_not_arrive_is_missing() {
 
 #[test]
 fn a_rolled_back_row_is_unexpected() {
-    let mut story = Story::new();
-    story.resend(0).id = Some(ROLLED_BACK);
-    let report = story.judge();
+    let mut fixture = Story::new();
+    fixture.resend(0).id = Some(ROLLED_BACK);
+    let report = fixture.judge();
     assert_eq!(report.unexpected, [format!("{ROLLED_BACK}, rolled back")]);
     assert!(!report.is_clean());
 }
 
 #[test]
 fn a_row_that_nobody_wrote_is_unexpected() {
-    let mut story = Story::new();
-    story.resend(0).id = Some(Uuid::nil());
-    let report = story.judge();
+    let mut fixture = Story::new();
+    fixture.resend(0).id = Some(Uuid::nil());
+    let report = fixture.judge();
     assert_eq!(report.unexpected, [format!("{}, never written", Uuid::nil())]);
 }
 
 #[test]
 fn a_message_without_an_id_is_unexpected() {
-    let mut story = Story::new();
-    story.resend(0).id = None;
-    assert_eq!(story.judge().unexpected.len(), 1);
+    let mut fixture = Story::new();
+    fixture.resend(0).id = None;
+    assert_eq!(fixture.judge().unexpected.len(), 1);
 }
 
 #[test]
 fn an_event_at_the_wrong_destination_is_unexpected_there_and_missing_here() {
-    let mut story = Story::new();
-    story.deliveries[5].lane.0 = "payments".to_owned();
-    let report = story.judge();
+    let mut fixture = Story::new();
+    fixture.deliveries[5].lane.0 = "payments".to_owned();
+    let report = fixture.judge();
     assert_eq!((report.unexpected.len(), report.missing.len()), (1, 1));
 }
 
 #[test]
 fn an_event_with_two_destinations_must_come_to_both_and_is_a_duplicate_in_neither() {
-    let mut story = Story::new();
-    let mut copies = story.deliveries.clone();
-    copies.iter_mut().for_each(|copy| copy.lane.0 = "audit".to_owned());
+    let mut fixture = Story::new();
+    let mut audit_deliveries = fixture.deliveries.clone();
+    for delivery in &mut audit_deliveries {
+        delivery.lane.0 = "audit".to_owned();
+    }
     let audit = |event: &Event| Expected { destination: "audit".to_owned(), ..expected(event) };
     let both = |event: &Event| vec![expected(event), audit(event)];
-    let missing = judge(&story.history, &story.deliveries, both);
-    assert_eq!((missing.delivered, missing.missing.len()), (0, 6));
+    let without_audit = judge(&fixture.history, &fixture.deliveries, both);
+    assert_eq!((without_audit.delivered, without_audit.missing.len()), (0, 6));
 
-    copies.swap(0, 2);
-    story.deliveries.extend(copies);
-    let report = judge(&story.history, &story.deliveries, both);
+    // Order is checked per destination: only `audit` gets a2 before a1.
+    audit_deliveries.swap(0, 2);
+    fixture.deliveries.extend(audit_deliveries);
+    let report = judge(&fixture.history, &fixture.deliveries, both);
     assert_eq!((report.delivered, report.duplicates), (6, 0));
     assert_eq!(report.reordered, [event("a", 1).id]);
 }
 
 #[test]
 fn an_earlier_event_that_comes_first_after_a_later_one_is_reordered() {
-    let mut story = Story::new();
-    // a-1 and a-2: the same key. Their copies in the right order do not help.
-    story.deliveries.swap(0, 2);
-    story.resend(0);
-    let report = story.judge();
+    let mut fixture = Story::new();
+    // Deliver a2 before a1. A further duplicate of a2 does not repair the order.
+    fixture.deliveries.swap(0, 2);
+    fixture.resend(0);
+    let report = fixture.judge();
     assert_eq!(report.reordered, [event("a", 1).id]);
     assert!(!report.is_clean());
 }
 
 #[test]
 fn order_between_two_keys_is_nobodys_promise() {
-    let mut story = Story::new();
-    story.deliveries.swap(0, 1);
-    let report = story.judge();
+    let mut fixture = Story::new();
+    fixture.deliveries.swap(0, 1);
+    let report = fixture.judge();
     assert!(report.is_clean(), "{report}");
 }
 
 #[test]
 fn a_key_that_changes_its_partition_is_reordered() {
-    let mut story = Story::new();
-    story.deliveries[4].lane.1 = 1;
-    assert_eq!(story.judge().reordered, [event("a", 3).id]);
+    let mut fixture = Story::new();
+    fixture.deliveries[4].lane.1 = 1;
+    assert_eq!(fixture.judge().reordered, [event("a", 3).id]);
 }
 
 #[test]
@@ -188,9 +193,9 @@ fn another_key_value_or_header_than_the_rows_is_altered() {
         |content| content.headers.clear(),
     ];
     for change in changes {
-        let mut story = Story::new();
-        change(&mut story.deliveries[0].content);
-        let report = story.judge();
+        let mut fixture = Story::new();
+        change(&mut fixture.deliveries[0].content);
+        let report = fixture.judge();
         assert_eq!(report.altered, [event("a", 1).id]);
         assert!(!report.is_clean());
     }
@@ -206,9 +211,9 @@ fn a_copy_that_differs_is_a_changed_duplicate() {
         |content| content.timestamp = Some(2),
     ];
     for change in changes {
-        let mut story = Story::new();
-        change(&mut story.resend(0).content);
-        let report = story.judge();
+        let mut fixture = Story::new();
+        change(&mut fixture.resend(0).content);
+        let report = fixture.judge();
         assert_eq!(report.changed_duplicates, [event("a", 1).id]);
         assert!(!report.is_clean());
     }
