@@ -1,4 +1,4 @@
-//! Commands for interactive use.
+//! Tests the commands that a new user runs first, such as `run --url`, `import` and `tail`, and the advice that they print.
 
 pub(crate) mod direct;
 mod import;

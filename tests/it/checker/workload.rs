@@ -1,9 +1,8 @@
-//! Writers that know what they have done.
+//! Writes random transactions to the outbox, and records a `History` against which tests check the deliveries.
 //!
-//! Several connections write at the same time to the same aggregates. What makes the commit order of
-//! an aggregate known is a counter row of its own: a writer takes its next numbers from there in the
-//! same transaction, so it holds the row's lock until the commit, and whoever gets the next number
-//! commits later. A rollback takes the numbers back with the rows.
+//! Several connections write to the same aggregates concurrently. Each aggregate has a counter row, which reveals the
+//! commit order: a writer takes its events' sequence numbers from that row in the same transaction, so it holds the row lock
+//! until it commits, and the writer of the next number commits later. A rollback undoes the increment too.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -21,24 +20,24 @@ use uuid::{Builder, Uuid};
 use super::{Event, History};
 use crate::support::{Database, Sql, is_soak, sized};
 
-/// What is written. The defaults are small and have a bit of everything.
+/// Describes what to write. The default is small, and includes concurrent writers, rollbacks and savepoints.
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
-    /// Of all that is random; printed, so that a failure can be had again.
+    /// The seed of all random choices. It is printed, so that a failure can be reproduced.
     pub(crate) seed: u64,
-    /// Connections that write at the same time.
+    /// The number of concurrent connections.
     pub(crate) writers: usize,
-    /// Transactions of each writer.
+    /// The number of transactions per writer.
     pub(crate) transactions: usize,
-    /// Aggregate types, and so topics.
+    /// The aggregate types. The default route gives each its own topic.
     pub(crate) types: &'static [&'static str],
-    /// Aggregates of each type.
+    /// The number of aggregates per type.
     pub(crate) aggregates: usize,
-    /// Rows of one aggregate in one transaction.
+    /// How many rows a transaction writes for each aggregate that it touches.
     pub(crate) rows: RangeInclusive<usize>,
-    /// The same for one transaction of each writer; 0 is none.
+    /// Unless this is 0, each writer runs one large transaction halfway through, with this many rows per aggregate.
     pub(crate) big: usize,
-    /// A writer begins a transaction this often, or as fast as it can.
+    /// The interval between the starts of a writer's transactions. `None` means as fast as possible.
     pub(crate) pace: Option<Duration>,
     /// Whether paced writers slow down after [`FULL_PACE_TIME`].
     pub(crate) slows_down: bool,
@@ -67,20 +66,20 @@ const FULL_PACE_TIME: Duration = Duration::from_secs(30);
 /// How many times longer the interval between transactions is after [`FULL_PACE_TIME`].
 const SLOWDOWN: u32 = 3;
 
-/// How often a transaction is rolled back.
+/// The probability that a transaction is rolled back.
 const ROLLBACK: f64 = 0.15;
 
-/// How often the rows of one aggregate are written and taken back to a savepoint.
+/// The probability that one aggregate's rows in a transaction are rolled back to a savepoint.
 const SAVEPOINT: f64 = 0.2;
 
-/// Where the numbers come from.
+/// Creates the counter table, in which `n` is an aggregate's last sequence number.
 const COUNTERS: &str = "
     CREATE TABLE IF NOT EXISTS checker_counter (
       aggregate_type text, aggregate_id text, n bigint NOT NULL DEFAULT 0,
       PRIMARY KEY (aggregate_type, aggregate_id))";
 
 impl Workload {
-    /// Writers that go on until they are told to stop, at a pace that leaves room for other tests.
+    /// Returns a workload that runs until it is stopped, at a pace that leaves CPU time for other tests.
     pub(crate) fn endless() -> Self {
         Self {
             transactions: usize::MAX,
@@ -90,7 +89,7 @@ impl Workload {
         }
     }
 
-    /// Starts the writers on the cases' outbox. They go on where an earlier workload left off.
+    /// Starts the writers on the table `outbox`. Their sequence numbers continue those of any earlier workload.
     pub(crate) async fn start(&self, database: &Database) -> Load {
         eprintln!("{self:?}");
         database.sql().run(COUNTERS).await;
@@ -102,6 +101,7 @@ impl Workload {
             );
             database.sql().run(&insert).await;
         }
+
         let stop = Arc::new(AtomicBool::new(false));
         let mut writers = Vec::new();
         for index in 0..self.writers {
@@ -116,20 +116,20 @@ impl Workload {
         Load { writers, stop }
     }
 
-    /// Writes all of it.
+    /// Runs the workload to completion.
     pub(crate) async fn run(&self, database: &Database) -> History {
         self.start(database).await.finish().await
     }
 }
 
-/// Writers at work.
+/// A handle to the writer tasks of a started workload.
 pub(crate) struct Load {
     writers: Vec<JoinHandle<History>>,
     stop: Arc<AtomicBool>,
 }
 
 impl Load {
-    /// Waits until all is written.
+    /// Waits for every writer to finish, and returns their combined history.
     pub(crate) async fn finish(self) -> History {
         let mut history = History::default();
         for writer in self.writers {
@@ -138,7 +138,7 @@ impl Load {
         history
     }
 
-    /// Ends the writing after the transactions that are open now.
+    /// Stops the writers after their current transactions, and returns their combined history.
     pub(crate) async fn stop(self) -> History {
         self.stop.store(true, Ordering::Relaxed);
         self.finish().await
@@ -152,21 +152,22 @@ struct Writer {
     history: History,
 }
 
-/// The two statements of the writing.
+/// A writer's prepared statements.
 struct Statements {
+    /// Advances an aggregate's counter, and returns the last of the reserved sequence numbers.
     count: Statement,
     insert: Statement,
 }
 
 impl Statements {
     async fn prepare(client: &Client) -> Self {
-        let count = "UPDATE checker_counter SET n = n + $3
+        let reserve_numbers = "UPDATE checker_counter SET n = n + $3
              WHERE aggregate_type = $1 AND aggregate_id = $2 RETURNING n";
         let insert = "INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload)
              SELECT id::uuid, $1, $2, type, payload::jsonb
              FROM unnest($3::text[], $4::text[], $5::text[]) AS row (id, type, payload)";
         Self {
-            count: client.prepare(count).await.unwrap(),
+            count: client.prepare(reserve_numbers).await.unwrap(),
             insert: client.prepare(insert).await.unwrap(),
         }
     }
@@ -180,6 +181,7 @@ impl Writer {
         if let Some(ticks) = &mut ticks {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
+
         let started = Instant::now();
         for transaction in 0..self.workload.transactions {
             if let Some(ticks) = &mut ticks {
@@ -198,6 +200,7 @@ impl Writer {
         self.history
     }
 
+    /// Runs one random transaction and records its outcome. `is_big` selects the large one, which always commits.
     async fn transaction(&mut self, client: &mut Client, statements: &Statements, is_big: bool) {
         let mut transaction = client.transaction().await.unwrap();
         let mut kept = Vec::new();
@@ -206,14 +209,16 @@ impl Writer {
                 true => self.workload.big,
                 false => self.random.random_range(self.workload.rows.clone()),
             };
+
             let savepoint = transaction.savepoint("part").await.unwrap();
             let count = i64::try_from(rows).unwrap();
-            let last = savepoint
+            let counter_row = savepoint
                 .query_one(&statements.count, &[&aggregate_type, &aggregate_id, &count])
                 .await
                 .unwrap();
-            let first = last.get::<_, i64>(0) - count + 1;
-            let events = self.events(aggregate_type, &aggregate_id, first, rows);
+            let first_number = counter_row.get::<_, i64>(0) - count + 1;
+
+            let events = self.events(aggregate_type, &aggregate_id, first_number, rows);
             let ids: Vec<String> = events.iter().map(|event| event.id.to_string()).collect();
             let types: Vec<&str> = events.iter().map(|event| event.event_type.as_str()).collect();
             let payloads: Vec<&str> = events.iter().map(|event| event.payload.as_str()).collect();
@@ -224,6 +229,7 @@ impl Writer {
                 )
                 .await
                 .unwrap();
+
             if self.random.random_bool(SAVEPOINT) {
                 savepoint.rollback().await.unwrap();
                 self.history.roll_back(events);
@@ -232,6 +238,7 @@ impl Writer {
                 kept.extend(events);
             }
         }
+
         if !is_big && self.random.random_bool(ROLLBACK) {
             transaction.rollback().await.unwrap();
             self.history.roll_back(kept);
@@ -241,11 +248,11 @@ impl Writer {
         }
     }
 
-    /// One to three aggregates, in the same order for everybody: no deadlocks.
+    /// Picks one to three aggregates, as type and ID. They are sorted, so that all writers lock in one order and cannot deadlock.
     fn aggregates(&mut self) -> BTreeSet<(&'static str, String)> {
         let Workload { types, aggregates, .. } = self.workload;
-        let number = self.random.random_range(1..=3);
-        (0..number)
+        let count = self.random.random_range(1..=3);
+        (0..count)
             .map(|_| {
                 let aggregate_type = types[self.random.random_range(0..types.len())];
                 let aggregate = self.random.random_range(1..=aggregates);
@@ -258,7 +265,7 @@ impl Writer {
         &mut self,
         aggregate_type: &str,
         aggregate_id: &str,
-        first: i64,
+        first_number: i64,
         rows: usize,
     ) -> Vec<Event> {
         let mut event = |n| Event {
@@ -269,15 +276,16 @@ impl Writer {
             payload: self.payload(n),
             n,
         };
-        (first..).take(rows).map(&mut event).collect()
+        (first_number..).take(rows).map(&mut event).collect()
     }
 
     fn id(&mut self) -> Uuid {
         Builder::from_random_bytes(self.random.random()).into_uuid()
     }
 
-    /// A payload in the very text that PostgreSQL prints of it: shorter keys first.
+    /// Returns a payload exactly as PostgreSQL prints `jsonb`, with shorter keys first, so that the bytes can be compared.
     fn payload(&mut self, n: i64) -> String {
+        // The padding covers characters of one, two and three bytes, and a JSON escape.
         const PADS: [&str; 4] = ["-", "ö", "客", "\\\""];
         let pad = PADS[self.random.random_range(0..PADS.len())];
         let pad = pad.repeat(self.random.random_range(0..200));

@@ -1,4 +1,5 @@
-//! `run --url` and `init --example`: the first minute with pgoutbox. Each hint is typed as it stands.
+//! Tests `run --url` and `init --example`, which need no configuration file. The commands that they suggest are run as
+//! printed, to prove that they work.
 
 use crate::admin::setup;
 use crate::support::{
@@ -17,7 +18,7 @@ on_postgres!(
     other_drivers_connection_strings_connect
 );
 
-/// Debezium's names, and not where an outbox usually is.
+/// Creates an outbox with Debezium's column names under an unusual name, and a second table that is not an outbox.
 const OUTBOX: &str = r#"
     CREATE SCHEMA shop;
     CREATE TABLE shop."Events" (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
@@ -39,7 +40,7 @@ async fn a_url_prints_the_events_of_the_table_that_is_found_and_names_the_line_t
     let log = relay.whole_log();
     assert!(!log.contains(password(&database.admin_url())), "{log}");
 
-    // It has the address that most brokers have.
+    // The suggested command has Kafka's default address, so substitute that of the test broker.
     let line = log.lines().find(|line| line.contains(" --kafka ")).unwrap();
     let line = line.replace("localhost:9092", &kafka_brokers());
     let mut relay = Relay::typed(&with_password(&line, &database));
@@ -51,7 +52,8 @@ async fn a_url_prints_the_events_of_the_table_that_is_found_and_names_the_line_t
     assert_eq!(record.header("eventType"), Some("sent"));
     relay.wait_for_log(&["sent", "1 event"]).await;
     assert!(relay.terminate().await.success());
-    // Nothing is left that would keep WAL.
+
+    // No slot may remain, because it would retain WAL.
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()";
     wait_until("the slots to go", async || {
         (database.sql().value(slots).await.as_deref() == Some("0")).then_some(())
@@ -74,10 +76,12 @@ async fn a_missing_table_is_made_by_the_line_that_the_error_names(server: Server
 async fn a_terminal_is_asked_and_shows_events_to_people(server: Server) {
     let database = Database::create(server, "direct").await;
     let line = format!("pgoutbox run --url {}", database.admin_url());
+    // Pressing Enter accepts the offer to create the table.
     let mut relay = Relay::typed_on_a_terminal(&line, "\n");
     relay.wait_for_log(&["created", "public.outbox"]).await;
     try_it(&mut relay, &database).await;
     relay.wait_for_log(&["OrderPaid", " order/ord-17 ", " {\"cents\": 4200}"]).await;
+    // `printed` returns only the events that were printed as JSON.
     assert!(relay.printed().is_empty(), "{}", relay.log());
 }
 
@@ -89,7 +93,9 @@ async fn an_example_passes_check_once_the_broker_has_its_address(server: Server)
     assert!(command.wait_exit().await.success());
     let text = command.whole_log();
     assert!(text.contains("password: ${env:PGPASSWORD}") && !text.contains(":relay@"), "{text}");
-    // What it says beside the file has the other stream.
+
+    // The log mixes the file on stdout with the `found` note on stderr. Remove that note, and fill in this test's slot,
+    // broker and password.
     let lines = text.lines().filter(|line| !line.starts_with("found "));
     let slot = format!("    slot: {}", database.name());
     let text = lines
@@ -98,13 +104,14 @@ async fn an_example_passes_check_once_the_broker_has_its_address(server: Server)
         .join("\n")
         .replace("localhost:9092", &kafka_brokers())
         .replace("${env:PGPASSWORD}", password(&database.relay_url()));
+
     let settings = Settings::written(&text);
     setup::init(&database, &settings, &[]).await;
     let errors = setup::check(&settings).await.of("error");
     assert!(errors.is_empty(), "{errors:?}");
 }
 
-/// It is neither overlooked nor created once more.
+/// The error must not overlook the table, or suggest creating another one.
 async fn an_outbox_with_columns_of_its_own_is_named_with_them(server: Server) {
     let database = Database::create(server, "direct").await;
     database.sql().run("CREATE TABLE outbox (id bigint, topic text, body jsonb)").await;
@@ -112,14 +119,16 @@ async fn an_outbox_with_columns_of_its_own_is_named_with_them(server: Server) {
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     let log = relay.whole_log();
     assert!(log.contains("`id`, `topic`, `body`") && !log.contains("--create-table"), "{log}");
+
     let fix = typed(&log).into_iter().find(|it| it.contains("--example")).expect(&log);
-    let line = fix.split_once(" > ").unwrap().0;
+    let (line, _redirect_target) = fix.split_once(" > ").unwrap();
     let mut command = Relay::typed(&with_password(line, &database));
     assert!(command.wait_exit().await.success());
     let text = command.whole_log();
     assert!(text.contains("# The table has the columns id, topic, body."), "{text}");
 }
 
+/// Creates a table with nonstandard column names, whose roles the relay must guess.
 const GUESSED: &str = r#"CREATE TABLE "LoanOutbox"
     ("Id" int PRIMARY KEY, "Type" text, "Content" text, processed_at timestamptz)"#;
 
@@ -132,6 +141,8 @@ async fn a_guessed_mapping_is_shown_and_runs_only_with_consent(server: Server) {
     assert!(log.contains("id = Id, event_type = Type, payload = Content"), "{log}");
     let publications = database.sql().value("SELECT count(*) FROM pg_publication").await;
     assert_eq!(publications.as_deref(), Some("0"));
+
+    // The user consents by naming the table with `--table`.
     let fix = typed(&log).into_iter().find(|it| it.contains("--table")).expect(&log);
     let mut relay = Relay::typed(&with_password(&fix, &database));
     relay.wait_for_log(&["reading", "temporary slot"]).await;
@@ -156,9 +167,9 @@ async fn a_guessed_table_is_not_polled_through_its_status_column(server: Server)
 async fn other_drivers_connection_strings_connect(server: Server) {
     let database = Database::create(server, "direct").await;
     let url = database.admin_url();
-    let (login, place) = url.split_once("://").unwrap().1.split_once('@').unwrap();
+    let (login, host_and_path) = url.split_once("://").unwrap().1.split_once('@').unwrap();
     let (user, password) = login.split_once(':').unwrap();
-    let host = place.split_once('/').unwrap().0;
+    let host = host_and_path.split_once('/').unwrap().0;
     let name = database.name();
     for text in [
         format!("jdbc:postgresql://{host}/{name}?user={user}&password={password}&currentSchema=a"),
@@ -174,7 +185,7 @@ async fn other_drivers_connection_strings_connect(server: Server) {
     }
 }
 
-/// Most servers that nobody has set up for it.
+/// `wal_level = replica` is PostgreSQL's default. The trial falls back to a preview, which only runs `SELECT` queries.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_logical_wal_is_previewed_with_the_statement_that_enables_it() {
     let postgres = PrivatePostgres::start(Server::Oldest, &[("wal_level", "replica")]).await;
@@ -185,10 +196,10 @@ async fn a_server_without_logical_wal_is_previewed_with_the_statement_that_enabl
     relay.wait_printed(1).await;
     assert!(relay.log().contains("ALTER SYSTEM SET wal_level = logical"), "{}", relay.log());
 
-    // A preview never stands in for a lasting relay to a broker.
-    let mut lasting = Relay::typed(&format!("{line} --slot orders --kafka {}", kafka_brokers()));
-    assert_eq!(lasting.wait_exit().await.code(), Some(1));
-    assert!(lasting.whole_log().contains("ALTER SYSTEM SET wal_level = logical"));
+    // `--slot` with a broker asks for a permanent relay, which must fail instead of falling back to a preview.
+    let mut permanent = Relay::typed(&format!("{line} --slot orders --kafka {}", kafka_brokers()));
+    assert_eq!(permanent.wait_exit().await.code(), Some(1));
+    assert!(permanent.whole_log().contains("ALTER SYSTEM SET wal_level = logical"));
 
     let mut polling = Relay::typed(&format!("{line} --poll"));
     polling.wait_for_log(&["reading", "by polling"]).await;
@@ -217,12 +228,13 @@ async fn a_fresh_rabbitmq_gets_what_the_events_need() {
     reader.close().await;
 }
 
-/// Runs the statement that the relay names beside a new table.
+/// Runs the sample `INSERT` that the relay prints after it has created a table.
 async fn try_it(relay: &mut Relay, database: &Database) {
     let line = relay.wait_for_log(&["to try it: "]).await;
     database.sql().run(line.split_once("to try it: ").unwrap().1.trim()).await;
 }
 
+/// Inserts an event whose aggregate type is the database's name, which gives the test its own topic or queue.
 async fn insert(database: &Database, event_type: &str) {
     let sql = format!(
         r#"INSERT INTO shop."Events" (aggregatetype, aggregateid, type, payload)
@@ -236,7 +248,7 @@ fn password(url: &str) -> &str {
     url.split_once('@').unwrap().0.rsplit_once(':').unwrap().1
 }
 
-/// The line with the password where it asks for one.
+/// Replaces the password placeholder in a suggested command with the administrator's password.
 fn with_password(line: &str, database: &Database) -> String {
     line.replace("PGPASSWORD=…", &format!("PGPASSWORD={}", password(&database.admin_url())))
 }

@@ -1,4 +1,4 @@
-//! `pgoutbox import debezium`: its flags, and what goes to which stream.
+//! Tests the flags of `pgoutbox import debezium`, and that it writes the configuration to stdout and its notes to stderr.
 
 use std::fs;
 use std::process::Command;
@@ -7,10 +7,12 @@ use tempfile::TempDir;
 
 quick!(flags_choose_and_complete_a_connector);
 
+/// A connector's JSON, with the placeholder `NAME`. Its password, `hush`, must never be printed.
 const CONNECTOR: &str = r#"{"name": "NAME", "config": {"connector.class": "PostgresConnector",
   "database.password": "hush", "plugin.name": "pgoutput", "transforms": "t", "transforms.t.type": "EventRouter"}}"#;
 
 fn flags_choose_and_complete_a_connector() {
+    // The input is a script that registers two connectors. It would create the file `ran` if the import executed it.
     let dir = TempDir::new().unwrap();
     let script =
         ["a", "b"].map(|name| format!("curl -d '{}' host\n", CONNECTOR.replace("NAME", name)));
@@ -24,6 +26,7 @@ fn flags_choose_and_complete_a_connector() {
         (output.status.code(), out, err)
     };
 
+    // Without `--connector`, the choice is ambiguous, which is a usage error.
     let (code, out, err) = import("");
     assert_eq!((code, &*out), (Some(2), ""));
     assert!(err.contains("`--connector`: 1 `a` (outbox), 2 `b` (outbox)"), "{err}");
@@ -35,5 +38,6 @@ fn flags_choose_and_complete_a_connector() {
         assert!(out.contains(part), "{out}");
     }
     assert!(err.contains("to set: PGPASSWORD") && err.contains("`public.outbox`"), "{err}");
-    assert!(!(out + &err).contains("hush") && !dir.path().join("ran").exists());
+    let reveals_password = (out + &err).contains("hush");
+    assert!(!reveals_password && !dir.path().join("ran").exists());
 }

@@ -1,4 +1,6 @@
-//! Likely mistakes in a configuration get a warning or a helpful error, and each fix works as printed.
+//! Tests that likely mistakes in a configuration get a warning or a helpful error, and that each fix works as printed.
+//!
+//! The word `hush` stands for a secret, which no message may reveal.
 
 use std::fs;
 
@@ -22,7 +24,7 @@ fn base() -> Settings {
     }))
 }
 
-/// The warnings and errors of `config validate`.
+/// Runs `config validate`, and returns its warnings and errors.
 fn complaints(settings: &Settings) -> Vec<Value> {
     let output = Relay::subcommand(settings, "config", &["validate", "--strict", "--json"]);
     let mut findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
@@ -31,6 +33,7 @@ fn complaints(settings: &Settings) -> Vec<Value> {
     findings
 }
 
+/// Asserts that `config validate` reports exactly one problem, of this severity, and returns it.
 #[track_caller]
 fn only_complaint(settings: &Settings, severity: &str) -> Value {
     let mut findings = complaints(settings);
@@ -66,6 +69,8 @@ fn assert_selects(condition: &str, selected: &str, other: &str) {
 }
 
 fn a_wildcard_or_comma_in_match_shows_both_meanings() {
+    // Each condition comes with three aggregate types: one that it matches literally, one that the user probably meant it
+    // to match, and one that it must not match.
     for (condition, literal, meant, unrelated) in [
         ("'audit*'", "audit*", "audit_login", "order"),
         ("'audit.*'", "audit.*", "audit.login", "order"),
@@ -75,16 +80,20 @@ fn a_wildcard_or_comma_in_match_shows_both_meanings() {
         ("[order, 'audit*']", "audit*", "audit_login", "orders"),
     ] {
         let warning = only_complaint(&dropping(condition), "warning");
-        let forms = typed(warning["fix"].as_str().unwrap());
-        assert_selects(&forms[0], meant, unrelated);
-        assert_selects(&forms[1], literal, meant);
+        let suggestions = typed(warning["fix"].as_str().unwrap());
+        let as_pattern = &suggestions[0];
+        let as_literal = &suggestions[1];
+        assert_selects(as_pattern, meant, unrelated);
+        assert_selects(as_literal, literal, meant);
     }
 
+    // A value from the environment may be a secret, so the warning must not quote it.
     let from_variable = dropping("'${env:PGOUTBOX_UNSET:-hush,more}'");
     let warning = only_complaint(&from_variable, "warning").to_string();
     assert!(warning.contains("a comma") && !warning.contains("hush"), "{warning}");
 }
 
+/// `$NAME` is probably a mistake for `${env:NAME}`, but it could also be part of a real password.
 fn a_name_without_braces_is_reported_without_its_value() {
     let webhook =
         |sink| base().with("sinks.events", json!({"http": sink})).with("routes", json!([{}]));

@@ -1,4 +1,5 @@
-//! Every starter configuration suggests `retention` in a comment, and is valid with and without it.
+//! Tests that every starter configuration, whether shipped or generated, suggests `retention` in a comment, and is valid
+//! both with and without that setting.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +13,8 @@ use crate::support::{Database, Server, Settings};
 
 quick!(shipped_files_suggest_retention, generated_files_suggest_retention);
 
-/// These cannot have the comment: one sets `retention`, one reads no table, and one has no slot.
+/// These files in `connectors/` cannot have the comment. The first sets `retention`, the second reads no table, and the
+/// third has no slot.
 const CONNECTORS_WITHOUT_SUGGESTION: [&str; 3] =
     ["cassandra.yaml", "logical-messages.yaml", "stdout.yaml"];
 
@@ -27,6 +29,7 @@ fn shipped_files_suggest_retention() {
 
     let readme = read("deploy/helm/pgoutbox/README.md");
     assert_suggests_retention(between(&readme, "config: |\n", "existingSecret"));
+    // The example in `values.yaml` is commented out, so uncomment it.
     let values = read("deploy/helm/pgoutbox/values.yaml").replace("\n#   ", "\n");
     assert_suggests_retention(between(&values, "# config: |\n", "\n\n"));
 
@@ -52,6 +55,7 @@ async fn generated_files_suggest_retention(server: Server) {
     assert_suggests_retention(&example());
 }
 
+/// Asserts that the YAML `text` has a commented-out retention of seven days, and is valid with and without it.
 #[track_caller]
 fn assert_suggests_retention(text: &str) {
     let enabled = text.replace("#retention:", "retention:");
@@ -70,10 +74,11 @@ fn assert_suggests_retention(text: &str) {
     }
 }
 
-/// The standard output of a command, which must succeed.
+/// Runs `pgoutbox`, asserts that it succeeds, and returns its standard output.
 #[track_caller]
 fn output_of(arguments: &[&str]) -> String {
-    let output = Command::new(Settings::written("").program).args(arguments).output().unwrap();
+    let pgoutbox_binary = Settings::written("").program;
+    let output = Command::new(pgoutbox_binary).args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

@@ -1,4 +1,4 @@
-//! `pgoutbox tail`: what would be sent, while nothing of the relay's is touched.
+//! Tests that `pgoutbox tail` shows the messages that a relay would send, without changing its slot or stored state.
 
 use std::process::Output;
 
@@ -11,6 +11,7 @@ use crate::support::{Database, Relay, Server, Settings, wait_until};
 quick!(tail_shows_new_events_and_needs_no_broker);
 on_postgres!(tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone);
 
+/// Counts the temporary slots that are ready to stream.
 const TEMPORARY: &str = "SELECT count(*) FROM pg_replication_slots
                          WHERE temporary AND database = current_database()
                            AND confirmed_flush_lsn IS NOT NULL";
@@ -24,36 +25,38 @@ async fn tail_shows_what_a_relay_has_not_confirmed_and_leaves_its_slot_alone(ser
     ]);
     let settings = Settings::stdout(&database).with("routes", routes).with("on_unmatched", "halt");
     Relay::init(&settings, &database.admin_url());
+    // The first event matches no route, the second is dropped, and the third would be sent.
     database.insert("strange", "a", 1).await;
     database.insert("noise", "a", 3).await;
     database.insert("order", "b", 2).await;
 
     let state = async || {
-        let marker = database.sql().value("SELECT to_jsonb(relay) FROM pgoutbox.relay").await;
-        (marker, database.confirmed().await)
+        let relay_row = database.sql().value("SELECT to_jsonb(relay) FROM pgoutbox.relay").await;
+        (relay_row, database.confirmed().await)
     };
     let before = state().await;
-    let check = || {
+    // This closure checks how `tail` shows the three events, and returns the LSN of the unmatched one.
+    let check_tail_output = || {
         let output = Relay::command(&settings, "tail", &["--unconfirmed", "-n", "3", "--json"]);
-        let [strange, noise, order] = &events(&output)[..] else { panic!("{output:?}") };
-        let reason = strange["not_sent"].as_str().unwrap();
+        let [unmatched, noise, order] = &events(&output)[..] else { panic!("{output:?}") };
+        let reason = unmatched["not_sent"].as_str().unwrap();
         assert!(reason.contains("no route matches it"), "{reason}");
-        let then = "the relay halts, and the later events of its ordering key wait";
-        assert_eq!(strange["then"], then);
+        let consequence = "the relay halts, and the later events of its ordering key wait";
+        assert_eq!(unmatched["then"], consequence);
         assert_eq!(noise["not_sent"], "its route drops it");
         assert_eq!((&order["sink"], &order["key"]), (&json!("out"), &json!("b")));
         assert_eq!(order["topic"], "outbox.event.order");
         assert_eq!(order["headers"]["n"], "1");
-        strange["lsn"].as_str().unwrap().parse::<Lsn>().unwrap()
+        unmatched["lsn"].as_str().unwrap().parse::<Lsn>().unwrap()
     };
-    check();
+    check_tail_output();
     assert_eq!(state().await, before);
 
-    // The same while the relay has the slot, and stands before the first event.
+    // `tail` also works while a relay uses the slot. This one halts at the unmatched event.
     let mut relay = Relay::start(&settings);
     relay.wait_state("halted").await;
-    let halted_by = check();
-    assert!(database.confirmed().await.unwrap() <= halted_by);
+    let unmatched_lsn = check_tail_output();
+    assert!(database.confirmed().await.unwrap() <= unmatched_lsn);
     let output = Relay::command(&settings, "tail", &["--unconfirmed", "-n", "1", "--key", "b"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.contains("out: topic outbox.event.order, key b\n"), "{text}");
@@ -64,7 +67,7 @@ async fn tail_shows_new_events_and_needs_no_broker(server: Server) {
     let database = Database::create(server, "tail").await;
     database.create_outbox().await;
     database.insert("order", "a", 1).await;
-    // Nobody listens there, and the slot does not exist.
+    // No broker listens at this address, and the relay's slot does not exist.
     let sinks = json!({"events": {"kafka": {"brokers": ["127.0.0.1:1"]}}});
     let settings = Settings::stdout(&database)
         .with("source.postgres.url", database.admin_url())
@@ -73,15 +76,17 @@ async fn tail_shows_new_events_and_needs_no_broker(server: Server) {
     assert!(ended.status.success() && ended.stdout.is_empty(), "{ended:?}");
 
     let tail = spawn_blocking(move || Relay::command(&settings, "tail", &["-n", "1", "--json"]));
-    let temporary = async || database.sql().value(TEMPORARY).await.unwrap();
-    wait_until("a temporary slot", async || (temporary().await == "1").then_some(())).await;
+    let temporary_slot_count = async || database.sql().value(TEMPORARY).await.unwrap();
+    wait_until("a temporary slot", async || (temporary_slot_count().await == "1").then_some(()))
+        .await;
     database.insert("order", "b", 2).await;
     let output = tail.await.unwrap();
     let [event] = &events(&output)[..] else { panic!("{output:?}") };
     assert_eq!((&event["sink"], &event["payload"]), (&json!("events"), &json!("{\"n\": 2}")));
     let log = String::from_utf8(output.stderr).unwrap();
     assert!(log.contains("retains WAL until the process exits"), "{log}");
-    wait_until("the slot to go", async || (temporary().await == "0").then_some(())).await;
+    wait_until("the slot to go", async || (temporary_slot_count().await == "0").then_some(()))
+        .await;
 }
 
 fn events(output: &Output) -> Vec<Value> {

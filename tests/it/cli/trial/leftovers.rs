@@ -1,4 +1,7 @@
-//! A trial prints one command that removes what it has created, and nothing else.
+//! Tests the `drop` command that a trial prints: it must remove what the trial has created, and nothing else.
+//!
+//! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured relay* has a configuration
+//! file. A relay is identified by its slot name, even if it polls.
 
 use super::{OUTBOX_WITH_XID, count, database_with, start_trial, stop};
 use crate::support::{Database, Relay, Server, Settings, kafka_brokers, typed, wait_until};
@@ -11,7 +14,7 @@ on_postgres!(
     a_trial_that_cannot_poll_creates_nothing,
 );
 
-/// Everything that a trial can create in the database.
+/// A subquery with one row for each publication, schema, slot or index that a trial can have created.
 const OBJECTS: &str = "(
     SELECT FROM pg_publication
     UNION ALL SELECT FROM pg_namespace WHERE nspname = 'pgoutbox'
@@ -32,7 +35,8 @@ async fn drop_command_of_trial(database: &Database, options: &str) -> String {
 /// a configuration file that does not exist, which the command must ignore.
 async fn run(database: &Database, command: &str) -> (bool, String) {
     let url = database.admin_url();
-    let password = url.split_once('@').unwrap().0.rsplit_once(':').unwrap().1;
+    let (before_host, _) = url.split_once('@').unwrap();
+    let (_, password) = before_host.rsplit_once(':').unwrap();
     let mut process =
         Relay::typed(&format!("PGOUTBOX_CONFIG=/no/such/file PGPASSWORD={password} {command}"));
     let has_succeeded = process.wait_exit().await.success();
@@ -47,6 +51,7 @@ async fn the_printed_command_removes_everything_that_a_printing_trial_created(se
         // On a live database, there are always newer events than those that were printed.
         database.insert("order", "a", 1).await;
 
+        // The second run shows that the command is idempotent.
         for _ in 0..2 {
             let (has_succeeded, output) = run(&database, &command).await;
             assert!(has_succeeded, "{command}: {output}");
@@ -81,6 +86,7 @@ async fn the_printed_command_refuses_once_a_configured_relay_has_the_name(server
 
     let (has_succeeded, output) = run(&database, &format!("{command} --force")).await;
     assert!(!has_succeeded && output.contains("has a configuration file"), "{output}");
+    // A relay has two rows in this table, and both must remain.
     assert_eq!(count(&database, "pgoutbox.relay").await, 2);
 }
 
@@ -93,13 +99,15 @@ async fn the_printed_command_keeps_a_slot_and_a_publication_that_no_trial_create
     assert!(has_succeeded, "{output}");
     assert_eq!(count(&database, "pg_publication").await, 1);
 
+    // Another client's slot has the same name as a polling trial, and must survive that trial's removal.
     let slot = database.name();
     let foreign_slot = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
     database.sql().run(&foreign_slot).await;
     let command = drop_command_of_trial(&database, &format!("--poll --slot {slot}")).await;
     let (has_succeeded, output) = run(&database, &command).await;
     assert!(has_succeeded, "{output}");
-    assert!(database.confirmed().await.is_some(), "{output}");
+    let slot_exists = database.confirmed().await.is_some();
+    assert!(slot_exists, "{output}");
 }
 
 async fn a_trial_that_cannot_poll_creates_nothing(server: Server) {

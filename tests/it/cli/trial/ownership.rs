@@ -1,4 +1,8 @@
-//! A trial that has the name of another relay, or would set another poller's status column.
+//! Tests that a trial does not silently take events from another reader, whose slot name or status column it shares.
+//!
+//! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured relay* has a configuration
+//! file. A relay's *name* here is its slot name, which identifies its stored state even if it polls. A *preview* is a trial
+//! that only runs `SELECT` queries and stores nothing.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING, count, database_with, number_in,
@@ -33,7 +37,7 @@ struct Production {
 }
 
 impl Production {
-    /// Creates the outbox, but does not run `init`.
+    /// Creates the outbox, but does not run `init`. `mode` is `wal` to stream or `table` to poll.
     async fn configure(server: Server, mode: &str) -> Self {
         let database = database_with(server, OUTBOX_WITH_XID).await;
         let topics = Topics::new(&kafka_brokers(), "trial");
@@ -51,16 +55,17 @@ impl Production {
         format!("--slot {}", self.database.name())
     }
 
-    /// Waits for `expected` events in Kafka, and returns the numbers of all that are there.
-    fn delivered(&self, expected: usize) -> Vec<u32> {
+    /// Waits for `expected_count` records in Kafka, and returns the numbers of all delivered events, without duplicates.
+    fn delivered(&self, expected_count: usize) -> Vec<u32> {
         let mut reader = Reader::new(&self.topics);
-        reader.read_count(expected);
+        reader.read_count(expected_count);
         first_texts(reader.read_to_end()).into_iter().map(number_in).collect()
     }
 }
 
-/// Removes the record that tells a trial from a configured relay, which 0.6.0 did not write. In a
-/// state row, `resend` holds the JSON document, and `epoch` must name the transaction that wrote it.
+/// Removes `deployment` from the stored state. It distinguishes a trial from a configured relay, and 0.6.0 did not write it.
+/// The state is a JSON document in the column `resend` of the row `<slot>/state`, whose `epoch` must be the ID of the
+/// transaction that wrote it.
 async fn make_state_look_like_an_earlier_release(database: &Database) {
     let sql = "UPDATE pgoutbox.relay SET resend = resend - 'deployment', epoch = pg_current_xact_id()::text::bigint
                WHERE slot LIKE '%/state'";
@@ -120,12 +125,14 @@ async fn a_configured_relay_stops_a_printing_trial_that_has_its_name(server: Ser
 async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(server: Server) {
     let production = Production::initialized(server, "table").await;
     let database = &production.database;
+    // With the database's name as the aggregate type, the trial's default topic is unique to this test.
     database.insert(database.name(), "a", 1).await;
     let options = format!("--poll {} --kafka {}", production.slot_option(), kafka_brokers());
     let line = format!("exec pgoutbox run --url {} {options}", database.admin_url());
     let state = "SELECT jsonb_agg(relay ORDER BY slot) FROM pgoutbox.relay";
     let state_before = database.sql().value(state).await;
 
+    // Ctrl-C during the pause after the warning leaves the state unchanged.
     let mut cancelled = Relay::typed_on_a_terminal(&line, "");
     cancelled.wait_for_log(&["warning", "has a configuration file", "takes over"]).await;
     cancelled.interrupt();
@@ -133,6 +140,7 @@ async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(serve
     assert!(!cancelled.whole_log().contains(READING));
     assert_eq!(database.sql().value(state).await, state_before);
 
+    // `--yes` skips the pause. The trial must not suggest dropping the configured relay's state.
     let mut confirmed = Relay::typed_on_a_terminal(&format!("{line} --yes"), "");
     confirmed.wait_for_log(&["sent", "1 event"]).await;
     confirmed.interrupt();
@@ -153,7 +161,8 @@ async fn a_lasting_relay_warns_before_it_first_sets_a_status_column(server: Serv
     wait_until("the row to be marked", is_marked).await;
     assert!(stop(trial).await.contains(warning));
 
-    assert!(!stop(start_trial(&database, &options).await).await.contains(warning));
+    let second_trial = start_trial(&database, &options).await;
+    assert!(!stop(second_trial).await.contains(warning));
 }
 
 async fn a_printing_pipeline_of_an_earlier_release_continues(server: Server) {
@@ -168,6 +177,7 @@ async fn a_printing_pipeline_of_an_earlier_release_continues(server: Server) {
     }
 }
 
+/// Without receipts, nothing shows who wrote the state, so the trial must assume that a configured relay did.
 async fn state_of_an_earlier_release_without_receipts_is_previewed_from_its_position(
     server: Server,
 ) {
@@ -202,7 +212,7 @@ async fn a_trial_does_not_add_a_table_to_a_relays_publication(server: Server) {
     assert_eq!(count(&database, "pg_publication_tables WHERE tablename = 'outbox'").await, 0);
 }
 
-/// All receipts are the printing trial's, because the relay has not delivered an event yet.
+/// The receipts suggest that a printing trial owns the state, because the relay has not delivered an event yet.
 async fn a_running_relay_of_an_earlier_release_is_not_taken_for_the_trial_before_it(
     server: Server,
 ) {
@@ -253,7 +263,7 @@ async fn the_successor_of_a_printing_trial_reports_the_printed_rows_or_sends_the
     }
 }
 
-/// Slot names are shared by all databases of a server, so this test has its own.
+/// Slot names are shared by all databases of a server, so this test starts its own server.
 async fn a_polling_trial_keeps_its_name_when_another_database_gets_the_default_slot(
     server: Server,
 ) {
@@ -269,10 +279,11 @@ async fn a_polling_trial_keeps_its_name_when_another_database_gets_the_default_s
     assert_eq!(printed_until_event(&mut trial, 1).await, [1]);
     stop(trial).await;
 
+    // Removing the trial must leave the other database's slot alone.
     let line = format!("pgoutbox drop --trial --url {} --slot pgoutbox", database.admin_url());
-    let mut drop = Relay::typed(&line);
-    assert!(drop.wait_exit().await.success(), "{}", drop.log());
-    assert!(!drop.whole_log().contains("pg_drop_replication_slot"));
+    let mut drop_command = Relay::typed(&line);
+    assert!(drop_command.wait_exit().await.success(), "{}", drop_command.log());
+    assert!(!drop_command.whole_log().contains("pg_drop_replication_slot"));
     assert_eq!(count(&database, "pg_replication_slots").await, 1);
     assert_eq!(count(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
 }
