@@ -1,4 +1,4 @@
-//! The tools themselves, where no case would show that they are broken.
+//! Tests the test harness itself, where a defect would not make any other test fail.
 
 mod rabbit;
 mod failures;
@@ -23,16 +23,18 @@ on_postgres!(
 async fn the_history_of_a_workload_is_what_is_in_the_table(server: Server) {
     let database = Database::create(server, "history").await;
     database.create_outbox().await;
+    // Run two workloads with different seeds. `big` gives each writer one transaction of 500 rows per aggregate.
     let workload = Workload { transactions: 20, big: 500, ..Workload::default() };
     let mut history = workload.run(&database).await;
-    history.merge(Workload { seed: workload.seed + 100, ..workload }.run(&database).await);
+    let second_workload = Workload { seed: workload.seed + 100, ..workload };
+    history.merge(second_workload.run(&database).await);
 
     let query = "SELECT id, aggregate_type, aggregate_id, type, payload FROM outbox";
     let rows = database.sql().rows(query).await;
     assert_eq!(rows.len(), history.len());
     for row in rows {
-        let [id, aggregate_type, aggregate_id, event_type, payload] =
-            row.try_into().map(|row: [Option<String>; 5]| row.map(Option::unwrap)).unwrap();
+        let columns: [Option<String>; 5] = row.try_into().unwrap();
+        let [id, aggregate_type, aggregate_id, event_type, payload] = columns.map(Option::unwrap);
         let event = history.get(&id.parse().unwrap()).expect("a committed event");
         assert_eq!(event.payload, payload);
         assert_eq!(
@@ -41,11 +43,12 @@ async fn the_history_of_a_workload_is_what_is_in_the_table(server: Server) {
         );
     }
     assert!(history.rolled_back() > 0);
-    // Numbers of an aggregate have no gaps: rolled-back ones were given again.
+    // Each aggregate's counter holds its last sequence number. Rolled-back numbers are reused, so there are no gaps.
     let counters = "SELECT sum(n) FROM checker_counter";
     assert_eq!(database.sql().value(counters).await.unwrap(), history.len().to_string());
 }
 
+/// The witness is a second logical slot, from which tests read LSNs independently of the relay.
 async fn the_witness_knows_where_transactions_end(server: Server) {
     let database = Database::create(server, "witness").await;
     database.create_outbox().await;
@@ -81,6 +84,7 @@ async fn a_private_postgres_stops_dies_and_is_replaced_by_its_standby(server: Se
     primary.kill();
     standby.promote().await;
     let promoted = standby.cluster().connect(database.name()).await;
+    // A write succeeds only if the promotion has finished.
     promoted.run("DELETE FROM outbox").await;
 }
 
@@ -92,7 +96,7 @@ async fn the_reader_tells_null_from_empty() {
     assert!(reader.read_to_end().is_empty());
 
     produce(&topics, "order", 0, &[(None, Some("a")), (Some(""), None), (Some("k"), Some(""))]);
-    // A topic that did not exist when the reader began.
+    // The reader must also discover a topic that is created after its start.
     topics.create("payment", 1, 1, &[]).await;
     produce(&topics, "payment", 0, &[(Some("k"), Some("b"))]);
     let records = reader.read_count(4);
@@ -121,18 +125,20 @@ async fn a_frozen_proxy_holds_bytes_and_a_cut_one_closes() {
     assert!(timeout(Duration::from_millis(200), server.read_u8()).await.is_err());
     proxy.resume();
     assert_eq!(server.read_u8().await.unwrap(), b'b');
+
     proxy.cut();
+    // Both sides see the end of the stream or a reset.
     assert_eq!(client.read(&mut [0]).await.unwrap_or(0), 0);
     assert_eq!(server.read(&mut [0]).await.unwrap_or(0), 0);
 }
 
-/// A key and a value of a message.
+/// The key and value of a record. `None` is null.
 type Pair<'a> = (Option<&'a str>, Option<&'a str>);
 
-fn produce(topics: &Topics, word: &str, partition: i32, pairs: &[Pair<'_>]) {
+fn produce(topics: &Topics, topic_suffix: &str, partition: i32, pairs: &[Pair<'_>]) {
     let producer: BaseProducer =
         ClientConfig::new().set("bootstrap.servers", topics.brokers()).create().unwrap();
-    let topic = topics.name(word);
+    let topic = topics.name(topic_suffix);
     for (key, value) in pairs {
         let mut record = BaseRecord::<str, str>::to(&topic).partition(partition);
         record.key = *key;

@@ -1,9 +1,9 @@
-//! Tests on real servers: one binary, so that the servers and what is built for them are shared.
+//! The integration tests, which run against real servers. They form one binary, so that they share servers and build output.
 //!
-//! `support` starts and reaches servers and relays, `checker` writes a known history and judges what
-//! arrived, the rest are tests. `dev/test` provides the servers.
+//! `support` starts servers and relays and connects to them, with the utilities in `common`. `checker` writes a known
+//! history of events and checks their delivery. The other modules are tests. The script `dev/test` provides the servers.
 
-// A test that meets the unexpected shall end there, with a backtrace.
+// A test should panic with a backtrace as soon as something unexpected happens.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

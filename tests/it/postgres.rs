@@ -1,4 +1,4 @@
-//! The PostgreSQL backend: connections, both source modes, stored state and monitoring.
+//! Tests the PostgreSQL backend: connections, streaming and polling, stored state, background jobs and monitoring.
 
 pub(crate) mod connection;
 pub(crate) mod monitor;

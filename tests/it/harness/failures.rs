@@ -1,4 +1,4 @@
-//! What the harness does when a server or a test fails.
+//! Tests that the harness replaces broken servers, saves the logs of failed tests, and does not hide failed requests.
 
 use std::process::Command;
 use std::{fs, panic};
@@ -10,13 +10,15 @@ use crate::support::{Pool, PrivateKafka, Process, Relay, Topics, log};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
     static POOL: Pool<PrivateKafka> = Pool::new(1);
-    let mut broken = PrivateKafka::lend(&POOL, false).await;
+    let two_brokers = false;
+    let mut broken = PrivateKafka::lend(&POOL, two_brokers).await;
     let address = broken.brokers();
+    // Broker 0, the only one, cannot restart without this file.
     broken.kill(0);
     fs::remove_file(broken.data_directory(0).join("meta.properties")).unwrap();
     drop(broken);
 
-    let next = PrivateKafka::lend(&POOL, false).await;
+    let next = PrivateKafka::lend(&POOL, two_brokers).await;
     assert_ne!(next.brokers(), address);
     Topics::new(&next.brokers(), "replaced").create("order", 1, 1, &[]).await;
     let shown = log::excerpt(&take_saved_logs());
@@ -26,6 +28,7 @@ async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
 #[tokio::test]
 async fn a_returned_server_is_lent_again() {
     static POOL: Pool<&str> = Pool::new(1);
+    // The first closure starts a server, which is just a string here. The second one resets a returned server.
     drop(POOL.lend(async || "first", async |_| Ok(())).await);
     assert_eq!(*POOL.lend(async || "second", async |_| Ok(())).await, "first");
 }
@@ -42,6 +45,8 @@ async fn a_failed_test_saves_the_log_of_every_start_of_a_server() {
     };
     drop(run("first start").await);
     let process = run("second start").await;
+
+    // A `Process` saves its log if it is dropped during a panic.
     let failing_test = move || {
         let _process = process;
         panic::resume_unwind(Box::new(()));
@@ -64,6 +69,7 @@ fn an_excerpt_shows_the_exception_above_a_long_stack_trace() {
     let frames = "\tat kafka.log.LogManager.startup\n".repeat(30);
     let warnings = |count| vec!["WARN disconnected"; count].join("\n");
     let shown = log::excerpt(&format!("INFO starting\n{exception}{frames}{}", warnings(30)));
+    // The excerpt keeps the exception and the last ten lines.
     assert_eq!(shown, format!("{exception}{}", warnings(10)));
 }
 

@@ -1,4 +1,4 @@
-//! RabbitMQ: layouts, readers, and brokers that are hurt.
+//! Tests the RabbitMQ parts of the harness without a relay: the queue reader, the checker, permissions and queue limits.
 
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::types::{AMQPValue, FieldTable};
@@ -48,7 +48,8 @@ async fn the_reader_gives_each_queue_in_its_order_and_to_its_end(version: Rabbit
     let headers = vec![("n".to_owned(), Some(b"0".to_vec())), ("none".to_owned(), None)];
     assert!(messages.iter().filter(|m| m.id() == Some("0")).all(|m| m.headers() == headers));
 
-    // Nothing is left, and nobody has seen the marks that told so; a stream keeps everything.
+    // A second read adds nothing to the 3 × 50 messages, and does not return the markers by which the reader finds the end
+    // of a queue. A new reader gets only the 50 of the stream, which retains consumed messages.
     assert_eq!(reader.read_to_end().await.len(), 150);
     reader.close().await;
     let mut reader = RabbitReader::new(&rabbit, &names).await;
@@ -71,20 +72,23 @@ async fn the_checker_sees_through_rabbitmq(version: RabbitVersion) {
     let mut history = History::default();
     history.commit(events.clone());
     let publisher = Publisher::connect(&rabbit.relay_url()).await;
+    let timestamp = 1;
     for event in &events {
-        publisher.publish_event(event, 1).await;
+        publisher.publish_event(event, timestamp).await;
     }
     let mut reader = RabbitReader::new(&rabbit, &["order", "payment", "shipment"]).await;
     let report = judge_queues(&history, read_queues(&history, &mut reader).await);
     report.assert_clean();
     assert_eq!((report.delivered, report.duplicates), (40, 0));
 
-    // A copy may come late, and not changed.
-    publisher.publish_event(&events[0], 1).await;
-    publisher.publish_event(&events[1], 2).await;
+    // A late duplicate is allowed, but one with another timestamp is reported.
+    publisher.publish_event(&events[0], timestamp).await;
+    publisher.publish_event(&events[1], timestamp + 1).await;
     let report = judge_queues(&history, read_queues(&history, &mut reader).await);
     assert_eq!((report.delivered, report.duplicates), (40, 2));
     assert_eq!(report.changed_duplicates, [events[1].id]);
+
+    // For a history of only the orders, the 20 payments and their one duplicate are unexpected.
     let orders = judge_queues(&history.of_type("order"), reader.messages());
     assert_eq!((orders.delivered, orders.unexpected.len()), (20, 21));
 }
@@ -97,6 +101,7 @@ async fn a_user_may_publish_and_nothing_else(version: RabbitVersion) {
     let purge = publisher.channel.queue_purge("order".into(), Default::default()).await;
     assert!(purge.unwrap_err().to_string().contains("ACCESS_REFUSED"));
 
+    // Restrict the user to an exchange named `other`.
     rabbit.allow_writing("other");
     let publisher = Publisher::connect(&rabbit.relay_url()).await;
     let refused = publisher.try_publish("order", "b").await;
@@ -119,7 +124,10 @@ async fn a_full_queue_refuses_and_a_reader_makes_room(version: RabbitVersion) {
     assert!(publisher.publish("small", "x").await.is_ack());
 }
 
-/// A client without any care.
+/// AMQP's delivery mode for persistent messages.
+const PERSISTENT: u8 = 2;
+
+/// A minimal publisher with confirms, which neither retries nor reconnects.
 struct Publisher {
     _connection: Connection,
     channel: Channel,
@@ -138,10 +146,11 @@ impl Publisher {
     }
 
     async fn try_publish(&self, routing_key: &str, text: &str) -> lapin::Result<Confirmation> {
-        self.send(routing_key, text).await?.await
+        let confirm = self.send(routing_key, text).await?;
+        confirm.await
     }
 
-    /// As a relay would.
+    /// Publishes an event with the headers and properties that a relay would set, and waits for the ack.
     async fn publish_event(&self, event: &Event, timestamp: u64) {
         let mut headers = FieldTable::default();
         let id = event.id.to_string();
@@ -153,20 +162,21 @@ impl Publisher {
             .with_type(event.event_type.as_str().into())
             .with_content_type("application/json".into())
             .with_timestamp(timestamp)
-            .with_delivery_mode(2)
+            .with_delivery_mode(PERSISTENT)
             .with_headers(headers);
         let key = event.aggregate_type.as_str();
         let confirm = self.publish_with(key, event.payload.as_bytes(), properties).await.unwrap();
         assert!(confirm.await.unwrap().is_ack());
     }
 
+    /// Publishes `text` as the body, the ID and the header `n`, with a null header `none`. Returns the pending confirm.
     async fn send(&self, routing_key: &str, text: &str) -> lapin::Result<PublisherConfirm> {
         let mut headers = FieldTable::default();
         headers.insert("n".into(), AMQPValue::LongString(text.into()));
         headers.insert("none".into(), AMQPValue::Void);
         let properties = BasicProperties::default()
             .with_message_id(text.into())
-            .with_delivery_mode(2)
+            .with_delivery_mode(PERSISTENT)
             .with_headers(headers);
         self.publish_with(routing_key, text.as_bytes(), properties).await
     }

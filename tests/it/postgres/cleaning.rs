@@ -1,4 +1,5 @@
-//! `retention` and `pgoutbox clean`: what goes, what stays and for whom, and daily partitions.
+//! Tests `retention` and `pgoutbox clean`: which rows and daily partitions are deleted, and why others are kept.
+//! This file holds what the submodules share.
 
 mod beside;
 mod days;
@@ -9,16 +10,16 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-/// With this, a relay cleans every few seconds.
+/// The retention period. It is so short that the relay's cleaner runs every few seconds.
 const KEEP: &str = "1m";
 
-/// Makes a partition for days that are past.
+/// Creates the partition `outbox_old`, which covers the three days before yesterday.
 const OLD_DAY: &str = "DO $$ BEGIN EXECUTE format(
     'CREATE TABLE outbox_old PARTITION OF outbox FOR VALUES FROM (%L) TO (%L)',
     date_trunc('day', now(), 'UTC') - interval '4 days',
     date_trunc('day', now(), 'UTC') - interval '1 day'); END $$";
 
-/// Runs `pgoutbox clean --json` to its end, and gives what it says about the only table.
+/// Runs `pgoutbox clean --json`, and returns its report on the first table, or null if it reports on none.
 fn clean(settings: &Settings, arguments: &[&str]) -> Value {
     let arguments: Vec<&str> = arguments.iter().copied().chain(["--json"]).collect();
     let output = tokio::task::block_in_place(|| Relay::command(settings, "clean", &arguments));
@@ -32,19 +33,19 @@ fn with_retention(settings: Settings) -> Settings {
     settings.with("source.postgres.tables", json!([table]))
 }
 
-/// Commits so many events that say they are two days old.
+/// Commits `count` events whose `created_at` is two days ago.
 async fn insert_old(database: &Database, count: usize) {
     database.sql().run(&old_rows(count)).await;
 }
 
-/// Commits an event that stays however long the test takes.
+/// Commits an event with a future `created_at`, so that it does not expire during the test.
 async fn insert_new(database: &Database) {
     let new = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
                VALUES ('order', 'new', 'happened', '{}', now() + interval '30 minutes')";
     database.sql().run(new).await;
 }
 
-/// The statement for events that say they are two days old.
+/// Returns an `INSERT` of `count` events whose `created_at` is two days ago.
 fn old_rows(count: usize) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
@@ -63,8 +64,8 @@ async fn wait_count(database: &Database, expected: usize) {
     .await;
 }
 
-async fn outbox(server: Server, hint: &str) -> Database {
-    let database = Database::create(server, hint).await;
+async fn outbox(server: Server, name_hint: &str) -> Database {
+    let database = Database::create(server, name_hint).await;
     database.create_outbox().await;
     database
 }

@@ -1,4 +1,5 @@
-//! The read-only preview, which a role gets if it has nothing but `SELECT`.
+//! Tests the read-only preview, in which a trial finds new rows with plain queries and stores nothing in the database.
+//! A trial falls back to it if, for example, its role has only the `SELECT` privilege.
 
 use std::fs;
 
@@ -26,7 +27,7 @@ on_postgres!(
 );
 on_each_postgres!(late_commits_and_savepoints_are_shown_and_updates_are_not);
 
-/// The preview ranks the rows of these tables by an identity column, by `created_at` and not at all.
+/// The ends of three column lists, which make the preview order rows by a serial column, by `created_at`, or by no column.
 const RANK_COLUMNS: [&str; 3] =
     [", seq bigserial", ", created_at timestamptz NOT NULL DEFAULT now()", ""];
 
@@ -73,16 +74,17 @@ async fn a_role_with_only_select_sees_the_unsent_rows_and_then_the_new_ones(serv
     assert_eq!(count(&database, "pg_publication").await, 0);
 }
 
-/// Its transactions stay open, which would delay the slots of other tests on a shared server.
+/// This test starts its own server, because its open transactions would delay the slot creation of other tests.
 async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
-    for rank_column in RANK_COLUMNS {
+    for order_column in RANK_COLUMNS {
         let database = Database::create_on(&postgres.cluster(), "trial").await;
         let outbox = format!(
             "CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text,
-                                  aggregate_id text, type text, payload jsonb, tries int {rank_column})"
+                                  aggregate_id text, type text, payload jsonb, tries int {order_column})"
         );
         database.sql().run(&outbox).await;
+        // Event 0 commits before the preview starts, and is never shown. Events 1 and 2 commit only after event 3.
         database.insert("order", "a", 0).await;
         let open_before_start = database.connect().await;
         open_before_start.run(&format!("BEGIN; {}", insert_sql(1))).await;
@@ -100,13 +102,14 @@ async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Serve
         with_savepoints.run("COMMIT").await;
         printed_until_event(&mut trial, 2).await;
 
+        // An update creates new row versions, which must not be shown as new events.
         database.sql().run("UPDATE outbox SET tries = 1").await;
         database.insert("order", "a", 4).await;
-        assert_eq!(printed_until_event(&mut trial, 4).await, [3, 1, 2, 4], "with `{rank_column}`");
+        assert_eq!(printed_until_event(&mut trial, 4).await, [3, 1, 2, 4], "with `{order_column}`");
     }
 }
 
-/// There are more old rows than the preview remembers one by one.
+/// The 51,000 existing rows are more than the preview tracks individually. None may be sent, even after an update.
 async fn a_broker_gets_only_new_rows(server: Server) {
     let database = database_with(server, OUTBOX_WITH_STATUS).await;
     let name = database.name();
@@ -143,7 +146,7 @@ async fn the_preview_works_through_a_pooler_and_follows_a_migration(server: Serv
     assert_eq!(printed_until_event(&mut trial, 2).await, [1, 2]);
 }
 
-/// The partitions have rows at the same physical positions, and there is more than one page.
+/// The partitions have rows with equal `ctid`s, and 2,500 rows take more than one query to read.
 async fn the_preview_reads_every_partition_in_order(server: Server) {
     let outbox = "
         CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, type text,
@@ -167,7 +170,8 @@ async fn a_role_that_may_not_create_a_publication_gets_the_preview_and_the_state
     assert!(output.contains("read-only preview"), "{output}");
 
     let (_, fix) = output.split_once("as an administrator: `").expect(&output);
-    database.sql().run(fix.split_once('`').unwrap().0).await;
+    let (statement, _) = fix.split_once('`').unwrap();
+    database.sql().run(statement).await;
     let output = stop(start_trial_at(&database.relay_url(), "").await).await;
     assert!(output.contains("public.outbox through a temporary slot"), "{output}");
 }
@@ -179,6 +183,7 @@ async fn tail_previews_the_rows_that_a_polling_relay_has_not_delivered(server: S
     Relay::init(&settings, &database.admin_url());
     database.insert("order", "a", 2).await;
 
+    // `init` recorded event 1 as processed, so the first unconfirmed event is 2.
     let output = Relay::command(&settings, "tail", &["--unconfirmed", "-n", "1", "--json"]);
     let event: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(number_in(event["payload"].as_str().unwrap()), 2);
@@ -223,7 +228,7 @@ async fn the_preview_works_on_a_standby(server: Server) {
     assert_eq!(printed_until_event(&mut trial, 2).await, [1, 3, 2]);
 }
 
-/// A slow machine only lengthens the pauses, so the bound does not depend on its speed.
+/// The preview waits longer after a slower scan, so the bound does not depend on the machine's speed.
 async fn scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "trial").await;
@@ -239,30 +244,32 @@ async fn scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core(server:
     database.insert("order", "a", 1).await;
     printed_until_event(&mut trial, 1).await;
 
-    // Each event makes the next round scan the table.
-    let backend = "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgoutbox preview'";
+    // Each new event makes the preview's next poll scan the table.
+    let backend_pid_query =
+        "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgoutbox preview'";
     let mut cpu_seconds = 0.0;
     let mut elapsed_seconds = 0.0;
     for n in 2..=6 {
-        let pid = database.sql().value(backend).await.unwrap();
+        let pid = database.sql().value(backend_pid_query).await.unwrap();
         let before = cpu_seconds_of(&pid);
         let began = Instant::now();
         database.insert("order", "a", n).await;
         printed_until_event(&mut trial, n).await;
-        // The preview replaces its connection once a minute.
+        // The preview replaces its connection once a minute. Skip the measurement if that has ended the backend.
         if let Some((before, after)) = before.zip(cpu_seconds_of(&pid)) {
             cpu_seconds += after - before;
             elapsed_seconds += began.elapsed().as_secs_f64();
         }
     }
-    let share = cpu_seconds / elapsed_seconds;
-    eprintln!("the preview used {share:.3} of a core in {elapsed_seconds:.1} s");
-    assert!(share <= 0.1, "{cpu_seconds} s of CPU time in {elapsed_seconds} s");
+    let core_fraction = cpu_seconds / elapsed_seconds;
+    eprintln!("the preview used {core_fraction:.3} of a core in {elapsed_seconds:.1} s");
+    assert!(core_fraction <= 0.1, "{cpu_seconds} s of CPU time in {elapsed_seconds} s");
 }
 
 /// The CPU time of a process, or `None` if it has ended.
 fn cpu_seconds_of(pid: &str) -> Option<f64> {
     let schedstat = fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
+    // The first field is the time spent on a CPU.
     let nanoseconds: f64 = schedstat.split(' ').next()?.parse().ok()?;
     Some(nanoseconds / 1e9)
 }

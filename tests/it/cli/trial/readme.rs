@@ -1,4 +1,5 @@
-//! Every form of the README's first command, at a terminal and in a pipe, under each `wal_level`.
+//! Runs every `pgoutbox run --url` variant in the README, on a terminal and in a pipe, under each `wal_level`.
+//! None of these trials may change a row, or take an event from the outbox's existing reader.
 
 use super::{OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING, count, number_in};
 use crate::support::{
@@ -16,7 +17,8 @@ fn these_tests_cover_every_trial_in_the_readme() {
         readme.lines().filter_map(|line| line.strip_prefix("pgoutbox run --url ")).collect();
     assert!(!trials.is_empty());
     for trial in trials {
-        let words = trial.split('#').next().unwrap().split_whitespace();
+        let without_comment = trial.split('#').next().unwrap();
+        let words = without_comment.split_whitespace();
         for option in words.filter(|word| word.starts_with("--")) {
             assert!(OPTIONS.contains(&option), "no test runs a trial with {option}");
         }
@@ -38,6 +40,7 @@ async fn trials_are_harmless_under_wal_level_minimal() {
     try_beside_other_readers(&[("wal_level", "minimal"), ("max_wal_senders", "0")], "table").await;
 }
 
+/// Runs all trials beside both kinds of existing reader. `relay_mode` is `wal` if the relay streams, or `table` if it polls.
 async fn try_beside_other_readers(server_settings: &[(&str, &str)], relay_mode: &str) {
     let postgres = PrivatePostgres::start(Server::Oldest, server_settings).await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "trial");
@@ -47,10 +50,11 @@ async fn try_beside_other_readers(server_settings: &[(&str, &str)], relay_mode: 
     beside_a_configured_relay(&postgres, &trials, relay_mode).await;
 }
 
-/// The team's poller has not sent any row yet, so every row must stay pending and unchanged.
+/// Runs the trials on an outbox whose own poller has not sent any row yet. Every row must stay pending and unchanged.
 async fn beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
     let database = Database::create_on(&postgres.cluster(), "trial").await;
     database.sql().run(OUTBOX_WITH_STATUS).await;
+    // With the database's name as the aggregate type, the default topic or queue is unique to this test.
     database.insert(database.name(), "a", 0).await;
     fail_on_updates_and_deletes(&database).await;
 
@@ -59,6 +63,8 @@ async fn beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
         database.insert(database.name(), "a", n).await;
         trial.stop_after_event(running, n).await;
     }
+
+    // The initial row and each trial's row are pending, and the primary key is still the only index.
     assert_eq!(
         count(&database, "outbox WHERE processed_at IS NULL").await as usize,
         trials.len() + 1
@@ -67,7 +73,8 @@ async fn beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
     assert_eq!(count(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
 }
 
-/// The relay has the default name, and is restarted during each trial, which could then take over.
+/// Runs the trials beside a relay with the default slot name. The relay is stopped during each trial, which gives the trial
+/// a chance to take over its position. The relay must still deliver every event.
 async fn beside_a_configured_relay(postgres: &PrivatePostgres, trials: &[Trial], mode: &str) {
     let database = Database::create_on(&postgres.cluster(), "trial").await;
     database.sql().run(OUTBOX_WITH_XID).await;
@@ -104,8 +111,10 @@ async fn fail_on_updates_and_deletes(database: &Database) {
     database.sql().run(trigger).await;
 }
 
+/// One way to run a trial.
 struct Trial {
     options: String,
+    /// Whether the events go to stdout instead of a broker.
     prints: bool,
     is_on_terminal: bool,
 }
@@ -127,7 +136,7 @@ impl Trial {
         trials
     }
 
-    /// At the terminal, the user presses Enter, which accepts the default of any question.
+    /// Starts the trial and waits until it reads. On a terminal, it presses Enter, which accepts the default of any prompt.
     async fn start(&self, database: &Database) -> Relay {
         let line = format!("pgoutbox run --url {} {}", database.admin_url(), self.options);
         let mut running = if self.is_on_terminal {
@@ -142,6 +151,7 @@ impl Trial {
     /// Waits until the trial has printed or sent the event `n`, and stops it as a user would.
     async fn stop_after_event(&self, mut running: Relay, n: u32) {
         if self.prints {
+            // Match the event type and the end of the payload `{"n": …}`, whether or not its quotes are escaped.
             running.wait_for_log(&["happened", &format!(r#"": {n}}}"#)]).await;
         } else {
             running.wait_for_log(&["sent", "1 event"]).await;

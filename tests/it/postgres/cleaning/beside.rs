@@ -1,4 +1,5 @@
-//! What cleaning costs writers, beside one DELETE of the same rows: `make test-soak` does it with a million, and prints both.
+//! Measures how deleting expired rows affects concurrent inserts. It compares a single `DELETE`, the batches of
+//! `pgoutbox clean` and dropping a partition, and prints the results. `make test-soak` uses a million rows.
 
 use std::time::Duration;
 
@@ -17,56 +18,64 @@ on_postgres!(a33_writers_hardly_notice_that_many_rows_go);
 
 const WRITERS: usize = 4;
 
-/// How a number of rows went.
+/// The measurements of one way to delete the rows.
 struct Cleaned {
     took: Duration,
+    /// The number of rows that the writers inserted during the deletion.
     inserts: usize,
     longest_insert: Duration,
     p99_insert: Duration,
+    /// The number of dead tuples that are left for `VACUUM`.
     dead_rows: usize,
 }
 
 async fn a33_writers_hardly_notice_that_many_rows_go(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("autovacuum", "on")]).await;
     let rows = sized(20_000, 1_000_000);
-    let once = beside_writers(&postgres, rows, &[], async |database, _| {
+    let single_delete = beside_writers(&postgres, rows, &[], async |database, _| {
         database.sql().run("DELETE FROM outbox WHERE created_at < now() - interval '1 day'").await;
     })
     .await;
-    let steps = beside_writers(&postgres, rows, &[], async |_, settings| {
+    let batches = beside_writers(&postgres, rows, &[], async |_, settings| {
         assert_eq!(clean(settings, &[])["rows"], rows);
     })
     .await;
-    let day = beside_writers(&postgres, rows, &["--partitioned"], async |_, settings| {
-        // Somebody may use it.
-        wait_until("the day to go", async || {
-            (clean(settings, &[])["partitions"] == json!(["public.outbox_old"])).then_some(())
+    let partition_drop =
+        beside_writers(&postgres, rows, &["--partitioned"], async |_, settings| {
+            // `clean` skips the partition while another SQL session has a lock on it, so retry.
+            wait_until("the day to go", async || {
+                (clean(settings, &[])["partitions"] == json!(["public.outbox_old"])).then_some(())
+            })
+            .await;
         })
         .await;
-    })
-    .await;
-    for (way, cleaned) in [("one DELETE", once), ("steps", steps), ("a partition", day)] {
-        let Cleaned { took, inserts, longest_insert, p99_insert, dead_rows } = cleaned;
+
+    for (method, metrics) in
+        [("one DELETE", single_delete), ("steps", batches), ("a partition", partition_drop)]
+    {
+        let Cleaned { took, inserts, longest_insert, p99_insert, dead_rows } = metrics;
         eprintln!(
-            "{rows} rows by {way} in {took:.1?}: {inserts} inserts meanwhile, the longest {longest_insert:.1?}, p99 \
+            "{rows} rows by {method} in {took:.1?}: {inserts} inserts meanwhile, the longest {longest_insert:.1?}, p99 \
              {p99_insert:.1?}; {dead_rows} dead rows are left"
         );
     }
 }
 
-/// Deletes old rows of a table of its own, while others insert new ones.
+/// Creates an outbox with `rows` expired rows, and measures `delete` while the writers insert new ones.
+/// `partition_flags` is passed to `init`, and is either empty or `--partitioned`.
 async fn beside_writers(
     postgres: &PrivatePostgres,
     rows: usize,
-    how: &[&str],
+    partition_flags: &[&str],
     delete: impl AsyncFnOnce(&Database, &Settings),
 ) -> Cleaned {
     let database = Database::create_on(&postgres.cluster(), "beside").await;
     let settings =
         with_retention(Settings::new(&database, &Topics::new(&kafka_brokers(), "beside")));
-    init(&database, &settings, &[&["--create-table"], how].concat()).await;
+    init(&database, &settings, &[&["--create-table"], partition_flags].concat()).await;
     let sql = database.sql();
-    if !how.is_empty() {
+    let is_partitioned = !partition_flags.is_empty();
+    if is_partitioned {
         sql.run(OLD_DAY).await;
     }
     sql.run(&format!(
@@ -75,9 +84,10 @@ async fn beside_writers(
          FROM generate_series(1, {rows}) n"
     ))
     .await;
-    // As if all of them had been sent.
+    // Retention deletes only processed rows.
     count_as_published(&database).await;
     sql.run("VACUUM ANALYZE outbox").await;
+
     let mut writers = JoinSet::new();
     for _ in 0..WRITERS {
         writers.spawn(write_on(database.connect().await));
@@ -85,37 +95,46 @@ async fn beside_writers(
     let began = Instant::now();
     delete(&database, &settings).await;
     let took = began.elapsed();
+    // The existence of this table tells the writers to stop.
     sql.run("CREATE TABLE is_over ()").await;
-    let mut inserts = writers.join_all().await.concat();
-    inserts.sort();
-    // What a VACUUM would still have to remove; whoever reads the table would do a part of it.
+    let mut insert_latencies = writers.join_all().await.concat();
+    insert_latencies.sort();
+
+    // Count the dead tuples before any query reads the table, because a read would prune some of them.
     sql.run("CREATE EXTENSION pgstattuple").await;
-    let dead = "SELECT sum(dead_tuple_count) FROM pg_partition_tree('outbox') AS leaf, pgstattuple(leaf.relid)
+    let dead_in_partitions = "SELECT sum(dead_tuple_count) FROM pg_partition_tree('outbox') AS leaf, pgstattuple(leaf.relid)
                 WHERE leaf.isleaf";
-    let of_one = "SELECT dead_tuple_count FROM pgstattuple('outbox')";
-    let dead = sql.value(if how.is_empty() { of_one } else { dead }).await.unwrap();
-    let left = "SELECT count(*) FILTER (WHERE event_type = 'old') || ' ' || count(*) FROM outbox";
-    assert_eq!(sql.value(left).await.unwrap(), format!("0 {}", inserts.len()));
+    let dead_in_table = "SELECT dead_tuple_count FROM pgstattuple('outbox')";
+    let dead =
+        sql.value(if is_partitioned { dead_in_partitions } else { dead_in_table }).await.unwrap();
+
+    // No expired row remains, and every new one does.
+    let expired_and_total =
+        "SELECT count(*) FILTER (WHERE event_type = 'old') || ' ' || count(*) FROM outbox";
+    assert_eq!(
+        sql.value(expired_and_total).await.unwrap(),
+        format!("0 {}", insert_latencies.len())
+    );
     Cleaned {
         took,
-        inserts: inserts.len(),
-        longest_insert: *inserts.last().unwrap(),
-        p99_insert: inserts[inserts.len() * 99 / 100],
+        inserts: insert_latencies.len(),
+        longest_insert: *insert_latencies.last().unwrap(),
+        p99_insert: insert_latencies[insert_latencies.len() * 99 / 100],
         dead_rows: dead.parse().unwrap(),
     }
 }
 
-/// Inserts row after row until it is over. One that waits a second for a lock fails. Gives how long each took.
+/// Inserts rows until the table `is_over` exists, and returns each insert's latency. Panics after a lock wait of 1 s.
 async fn write_on(sql: Sql) -> Vec<Duration> {
-    let mut took = Vec::new();
+    let mut latencies = Vec::new();
     sql.run("SET lock_timeout = '1s'").await;
     while sql.value("SELECT to_regclass('is_over')").await.is_none() {
         let began = Instant::now();
         let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
                       VALUES ('order', 'w', 'new', '{}')";
         sql.run(insert).await;
-        took.push(began.elapsed());
+        latencies.push(began.elapsed());
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    took
+    latencies
 }
