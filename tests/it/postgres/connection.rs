@@ -1,5 +1,5 @@
-//! Connections to PostgreSQL: TLS and login of both kinds, the ways to write where a server is, and
-//! what a server's own settings must not change.
+//! Tests the relay's SQL and replication connections to PostgreSQL: TLS, authentication, connection strings, failover, and
+//! independence from the server's settings. This file holds what the submodules share.
 
 mod bytes;
 mod failover;
@@ -15,30 +15,37 @@ use pgoutbox::internals::replication::Connection;
 
 use crate::support::{Database, Settings, Sql, Topics, kafka_brokers, wait_until};
 
-/// A relay's settings where what it delivers does not matter.
+/// Returns the settings of a relay named `orders` that connects to `url` and prints its events, so it needs no broker.
 fn settings(database: &Database, url: &str) -> Settings {
     Settings::new(database, &Topics::new(&kafka_brokers(), "connection"))
         .with("source.postgres.url", url)
         .with("sinks", serde_json::json!({"events": {"stdout": {}}}))
 }
 
-/// Both kinds of connection, which are let in.
+/// Opens an SQL session and a replication connection, and panics if either fails.
 async fn connect_both(url: &str) -> (SqlSession, Connection) {
-    let settings = ConnectionSettings::parse(url, None).unwrap();
-    let ordinary = postgres::connect(&settings, "pgoutbox tests").await.unwrap();
-    let replication = move || Connection::connect(&settings, "pgoutbox tests", None).unwrap();
-    (ordinary, tokio::task::spawn_blocking(replication).await.unwrap())
+    let password = None;
+    let settings = ConnectionSettings::parse(url, password).unwrap();
+    let sql_session = postgres::connect(&settings, "pgoutbox tests").await.unwrap();
+    let wal_sender_timeout = None;
+    let replication =
+        move || Connection::connect(&settings, "pgoutbox tests", wal_sender_timeout).unwrap();
+    (sql_session, tokio::task::spawn_blocking(replication).await.unwrap())
 }
 
-/// How each kind of connection is refused: the ordinary one, then that of replication.
+/// Returns the failures of an SQL connection and a replication connection, in that order. Panics if either succeeds.
 async fn refusals(url: &str) -> [Failure; 2] {
-    let settings = ConnectionSettings::parse(url, None).unwrap();
-    let ordinary = postgres::connect(&settings, "pgoutbox tests").await.unwrap_err();
-    let replication = move || Connection::connect(&settings, "pgoutbox tests", None).unwrap_err();
-    [ordinary, tokio::task::spawn_blocking(replication).await.unwrap()]
+    let password = None;
+    let settings = ConnectionSettings::parse(url, password).unwrap();
+    let sql_failure = postgres::connect(&settings, "pgoutbox tests").await.unwrap_err();
+    let wal_sender_timeout = None;
+    let replication =
+        move || Connection::connect(&settings, "pgoutbox tests", wal_sender_timeout).unwrap_err();
+    [sql_failure, tokio::task::spawn_blocking(replication).await.unwrap()]
 }
 
-/// Whether the relay's connections are encrypted: the guard's, the monitor's, that of replication.
+/// Waits until the relay has exactly three connections, and returns whether each uses TLS. The SQL sessions of the WAL guard
+/// and the slot monitor come first, and the replication connection is last.
 async fn encrypted(sql: &Sql) -> [bool; 3] {
     wait_until("three connections", async || {
         let query = "SELECT s.ssl FROM pg_stat_ssl s JOIN pg_stat_activity a USING (pid)

@@ -1,4 +1,4 @@
-//! Tables in daily partitions.
+//! Tests retention on an outbox with daily partitions, which the relay creates in advance and drops once they have expired.
 
 use serde_json::json;
 
@@ -16,23 +16,24 @@ on_postgres!(
     a_dropped_relay_takes_its_functions_along_and_the_next_one_has_its_own,
 );
 
+/// Creates a partitioned outbox, and returns settings with retention. `mode` is `wal` to stream or `table` to poll.
 async fn daily(database: &Database, topics: &Topics, mode: &str) -> Settings {
     let settings = with_retention(Settings::new(database, topics));
     let settings = settings.with("source.postgres.mode", mode);
     init(database, &settings, &["--create-table", "--partitioned"]).await;
-    // The tests' inserts have Debezium's name for it.
+    // The tests' inserts use Debezium's name for the event type column.
     database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
     settings
 }
 
-/// Old rows, and a partition for them: an empty one would be dropped at once.
+/// Creates the expired partition `outbox_old` and its rows in one transaction, because an empty one would be dropped.
 async fn insert_old_day(database: &Database, count: usize) {
     database.sql().run(&format!("{OLD_DAY}; {}", old_rows(count))).await;
 }
 
 async fn has_old(database: &Database) -> bool {
-    let there = database.sql().value("SELECT to_regclass('outbox_old') IS NOT NULL").await;
-    there.as_deref() == Some("t")
+    let exists = database.sql().value("SELECT to_regclass('outbox_old') IS NOT NULL").await;
+    exists.as_deref() == Some("t")
 }
 
 async fn a33_a_day_goes_once_it_is_published_and_no_writer_waits_for_that(server: Server) {
@@ -43,6 +44,8 @@ async fn a33_a_day_goes_once_it_is_published_and_no_writer_waits_for_that(server
         topics.create("order", 1, 1, &[]).await;
         let settings = daily(&database, &topics, mode).await;
         let mut relay = Relay::streaming(&settings).await;
+
+        // While the broker is frozen, no partition is dropped, and the rows are reported as overdue.
         kafka.signal(0, "STOP");
         insert_old_day(&database, 100).await;
         relay.wait_for_log(&["keeping expired rows"]).await;
@@ -50,9 +53,9 @@ async fn a33_a_day_goes_once_it_is_published_and_no_writer_waits_for_that(server
         assert_eq!((&report["partitions"], &report["overdue"]), (&json!([]), &json!(100)));
         assert!(has_old(&database).await);
 
-        // Somebody reads the table for long.
-        let reader = database.connect().await;
-        reader.run("BEGIN; SELECT count(*) FROM outbox").await;
+        // The rows are delivered now, but a long transaction has a lock on the partition.
+        let long_transaction = database.connect().await;
+        long_transaction.run("BEGIN; SELECT count(*) FROM outbox").await;
         kafka.signal(0, "CONT");
         Reader::new(&topics).read_count(100);
         let writer = tokio::spawn(write_on(database.connect().await));
@@ -62,15 +65,17 @@ async fn a33_a_day_goes_once_it_is_published_and_no_writer_waits_for_that(server
         })
         .await;
         assert!(has_old(&database).await);
-        reader.run("COMMIT").await;
+
+        long_transaction.run("COMMIT").await;
         wait_until("the day to go", async || (!has_old(&database).await).then_some(())).await;
+        // The existence of this table tells the writer to stop.
         database.sql().run("CREATE TABLE is_over ()").await;
         writer.await.unwrap();
         assert!(relay.terminate().await.success());
     }
 }
 
-/// Inserts row after row until the test says that it is over. One that waits a second for a lock fails.
+/// Inserts rows until the table `is_over` exists. Panics if an insert waits 1 s for a lock.
 async fn write_on(sql: Sql) {
     let is_over = "SELECT to_regclass('is_over') IS NOT NULL";
     sql.run("SET lock_timeout = '1s'").await;
@@ -82,28 +87,36 @@ async fn write_on(sql: Sql) {
     }
 }
 
-/// Its role owns nothing. Without a partition, rows are kept in the default one, and are deleted there.
+/// The relay's role does not own the table, so it creates partitions through a function that `init` installs.
 async fn the_relay_makes_partitions_ahead_and_says_if_it_cannot(server: Server) {
     let database = Database::create(server, "ahead").await;
     let topics = Topics::new(&kafka_brokers(), "ahead");
     let settings = daily(&database, &topics, "wal").await;
     let sql = database.sql();
-    let days = "SELECT count(*) FROM pg_inherits WHERE inhparent = 'outbox'::regclass";
-    assert_eq!(sql.value(days).await.as_deref(), Some("9"), "a week, today and the rest");
-    let drop_next = "DO $$ BEGIN EXECUTE 'DROP TABLE outbox_' || to_char(now() AT TIME ZONE 'UTC' + '1 day', 'YYYYMMDD'); END $$";
-    sql.run(drop_next).await;
+    let count_partitions = "SELECT count(*) FROM pg_inherits WHERE inhparent = 'outbox'::regclass";
+    // There are seven future partitions, today's, and the default partition.
+    assert_eq!(
+        sql.value(count_partitions).await.as_deref(),
+        Some("9"),
+        "a week, today and the rest"
+    );
+
+    let drop_tomorrows_partition = "DO $$ BEGIN EXECUTE 'DROP TABLE outbox_' || to_char(now() AT TIME ZONE 'UTC' + '1 day', 'YYYYMMDD'); END $$";
+    sql.run(drop_tomorrows_partition).await;
     check(&settings).await.fix("warning", &["partitions of `public.outbox`", "tomorrow"]);
     let mut relay = Relay::streaming(&settings).await;
     relay.wait_for_log(&["created a partition"]).await;
-    assert_eq!(sql.value(days).await.as_deref(), Some("9"));
+    assert_eq!(sql.value(count_partitions).await.as_deref(), Some("9"));
 
+    // Rows whose day has no partition go to the default partition, and are deleted from there.
     insert_old(&database, 10).await;
     wait_count(&database, 0).await;
 
+    // Without the privilege to call the function, an alert fires until `init` grants it again.
     let role = database.name();
     let function = "FUNCTION pgoutbox.make_partitions(outbox, integer)";
     sql.run(&format!("REVOKE EXECUTE ON {function} FROM {role}")).await;
-    sql.run(drop_next).await;
+    sql.run(drop_tomorrows_partition).await;
     relay.wait_for_log(&["PgoutboxPartitionMissing", "alert firing"]).await;
     assert!(relay.log().contains("cannot create partitions"), "{}", relay.log());
     init(&database, &settings, &[]).await;
@@ -137,8 +150,8 @@ async fn a_table_of_pg_partman_is_left_to_it(server: Server) {
 async fn a_table_that_was_there_is_not_partitioned(server: Server) {
     let database = outbox(server, "whole").await;
     let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "whole"));
-    let said = init(&database, &settings, &["--create-table", "--partitioned"]).await;
-    assert!(said.contains("is not partitioned"), "{said}");
+    let output = init(&database, &settings, &["--create-table", "--partitioned"]).await;
+    assert!(output.contains("is not partitioned"), "{output}");
 }
 
 async fn a_dropped_relay_takes_its_functions_along_and_the_next_one_has_its_own(server: Server) {
@@ -152,7 +165,7 @@ async fn a_dropped_relay_takes_its_functions_along_and_the_next_one_has_its_own(
     assert_eq!(database.sql().value(schema).await.as_deref(), Some("t"), "{dropped:?}");
     insert_old(&database, 1).await;
 
-    // The next relay knows the table by its partitions.
+    // Even without `--partitioned`, `init` recognizes the daily partitions.
     init(&database, &settings, &[]).await;
     let function =
         "SELECT to_regprocedure('pgoutbox.make_partitions(outbox, integer)') IS NOT NULL";

@@ -1,4 +1,4 @@
-//! A21 for cleaning: names that SQL would change.
+//! Tests retention on schemas, tables and columns whose names must be quoted in SQL.
 
 use serde_json::json;
 
@@ -22,15 +22,19 @@ async fn a21_rows_go_whatever_their_table_is_called(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "a21clean");
     let columns = json!({"id": "Id", "aggregate_type": {"value": "sale"}, "aggregate_id": "order",
                          "payload": "a.b"});
-    let own = json!({"table": r#""Sales Ops"."Out""Box""#, "columns": columns,
+    let existing_table = json!({"table": r#""Sales Ops"."Out""Box""#, "columns": columns,
                      "retention": {"keep": KEEP, "column": "Written At"}});
-    let daily = json!({"table": r#""Sales Ops"."Da'ily""#, "retention": {"keep": KEEP}});
-    let settings =
-        Settings::new(&database, &topics).with("source.postgres.tables", json!([own, &daily]));
+    let partitioned_table =
+        json!({"table": r#""Sales Ops"."Da'ily""#, "retention": {"keep": KEEP}});
+    let settings = Settings::new(&database, &topics)
+        .with("source.postgres.tables", json!([existing_table, &partitioned_table]));
     init(&database, &settings, &["--create-table", "--partitioned"]).await;
-    // What is printed does the same, and does no harm to what is there.
-    let printed = settings.clone().with("source.postgres.tables", json!([daily]));
-    let script = Relay::command(&printed, "init", &["--print", "--create-table", "--partitioned"]);
+
+    // The script of `init --print` must quote the names too, and succeed although its objects already exist.
+    let partitioned_only =
+        settings.clone().with("source.postgres.tables", json!([partitioned_table]));
+    let script =
+        Relay::command(&partitioned_only, "init", &["--print", "--create-table", "--partitioned"]);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), &script.stdout).unwrap();
     let mut psql = postgres_client("psql");
@@ -45,9 +49,9 @@ async fn a21_rows_go_whatever_their_table_is_called(server: Server) {
     )
     .await;
     Reader::new(&topics).read_count(10);
-    let rows = r#"SELECT (SELECT count(*) FROM "Sales Ops"."Out""Box") + (SELECT count(*) FROM "Sales Ops"."Da'ily")"#;
+    let count_remaining_rows = r#"SELECT (SELECT count(*) FROM "Sales Ops"."Out""Box") + (SELECT count(*) FROM "Sales Ops"."Da'ily")"#;
     wait_until("no row to be left", async || {
-        (sql.value(rows).await.as_deref() == Some("0")).then_some(())
+        (sql.value(count_remaining_rows).await.as_deref() == Some("0")).then_some(())
     })
     .await;
     assert_eq!(clean(&settings, &["--dry-run"])["rows"], 0);

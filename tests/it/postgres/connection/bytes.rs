@@ -1,4 +1,4 @@
-//! What a server's own settings must not change: the bytes of an event, and that they flow.
+//! Tests that the settings and encoding of a database or role neither change an event's bytes nor interrupt the stream.
 
 use serde_json::json;
 
@@ -11,14 +11,14 @@ on_postgres!(
     a_byte_that_is_not_utf_8_arrives_from_a_sql_ascii_database,
 );
 
-/// Values whose text depends on settings, each as a header.
+/// Creates an outbox with extra columns whose text format depends on settings. The test sends each as a header.
 const TABLE: &str = "
     CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
       aggregate_type text, aggregate_id text, type text, payload bytea,
       name text, day date, at timestamptz, span interval, ratio float8, flag bytea);
     CREATE PUBLICATION it FOR TABLE outbox WITH (publish = 'insert')";
 
-/// Each differs from what the relay needs.
+/// PostgreSQL settings, each with a value that the relay must override.
 const SETTINGS: [(&str, &str); 12] = [
     ("datestyle", "'SQL, DMY'"),
     ("intervalstyle", "sql_standard"),
@@ -44,7 +44,9 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
             database.sql().run(&alter).await;
         }
     }
+
     let topics = Topics::new(&kafka_brokers(), "pinned");
+    // The header `name` gets the template `${name}`, and so on.
     let header = |column: &str| (column.to_owned(), json!(format!("${{{column}}}")));
     let headers = ["name", "day", "at", "span", "ratio", "flag"].map(header);
     let settings = Settings::new(&database, &topics)
@@ -52,7 +54,8 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
         .with("routes.0.headers", serde_json::Map::from_iter(headers));
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
-    let walsender = database.walsender().await.unwrap().pid;
+    let walsender_pid = database.walsender().await.unwrap().pid;
+
     let insert = r"
         INSERT INTO outbox (aggregate_type, aggregate_id, type, payload,
                             name, day, at, span, ratio, flag)
@@ -63,7 +66,10 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
     let mut reader = Reader::new(&topics);
     let record = &reader.read_count(1)[0];
     assert_eq!(record.value.as_deref(), Some(b"\x00\xff\x5c\x27".as_slice()));
-    let header = |name| record.headers.iter().find(|(header, _)| header == name).unwrap().clone().1;
+    let header = |name| {
+        let (_, value) = record.headers.iter().find(|(header, _)| header == name).unwrap();
+        value.clone()
+    };
     for (name, value) in [
         ("name", "Größe".as_bytes()),
         ("day", b"2026-02-03"),
@@ -76,14 +82,14 @@ async fn settings_of_role_and_database_do_not_change_an_event(server: Server) {
         assert_eq!(found.as_deref(), Some(value), "{name}");
     }
 
-    // None of the timeouts ends a connection of the relay.
-    let guard = guard(&database).await;
-    let idle = format!(
-        "SELECT 1 FROM pg_stat_activity WHERE pid = {guard}
+    // The WAL guard's connection reaches an age of 3 s and the walsender survives, so none of the 1 s timeouts applies.
+    let guard_pid = guard(&database).await;
+    let outlived_timeouts = format!(
+        "SELECT 1 FROM pg_stat_activity WHERE pid = {guard_pid}
                         AND clock_timestamp() > backend_start + interval '3s'"
     );
-    wait_until("an old connection", async || database.sql().value(&idle).await).await;
-    assert_eq!(database.walsender().await.unwrap().pid, walsender);
+    wait_until("an old connection", async || database.sql().value(&outlived_timeouts).await).await;
+    assert_eq!(database.walsender().await.unwrap().pid, walsender_pid);
     assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
 }
 
@@ -114,8 +120,8 @@ async fn a_byte_that_is_not_utf_8_arrives_from_a_sql_ascii_database(server: Serv
     assert_eq!(record.key.as_deref(), Some(b"k\xe9".as_slice()));
 }
 
-/// PostgreSQL 17 ends a transaction that takes too long, and decoding a large one is a transaction
-/// of the walsender: a slow broker must not cost the stream.
+/// Since PostgreSQL 17, `transaction_timeout` also applies to the transaction in which a walsender decodes. Backpressure
+/// from a slow broker prolongs that transaction, and must not end the stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_timeout_does_not_end_the_stream() {
     let database = Database::create(Server::Newest, "timeout").await;
@@ -127,22 +133,24 @@ async fn a_transaction_timeout_does_not_end_the_stream() {
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
-    let walsender = database.walsender().await.unwrap().pid;
+    let walsender_pid = database.walsender().await.unwrap().pid;
 
+    // The frozen relay does not read these 20 MB, so the walsender blocks in the middle of the transaction.
     relay.signal("STOP");
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                   SELECT 'order', 'a', 'happened', jsonb_build_object('x', repeat('x', 10000))
                   FROM generate_series(1, 2000)";
     database.sql().run(insert).await;
     let begin = database.sql().value("SELECT clock_timestamp()").await.unwrap();
-    // Where the server has given up, it is writing that.
+    // Wait until twice the timeout has passed. If the timeout did fire, the walsender is blocked in `ClientWrite`,
+    // sending the error.
     let stuck = format!(
-        "SELECT 1 FROM pg_stat_activity WHERE pid = {walsender}
+        "SELECT 1 FROM pg_stat_activity WHERE pid = {walsender_pid}
          AND wait_event IN ('WalSenderWriteData', 'ClientWrite')
          AND clock_timestamp() > '{begin}'::timestamptz + interval '2s'"
     );
     wait_until("a long transaction", async || database.sql().value(&stuck).await).await;
     relay.signal("CONT");
     Reader::new(&topics).read_count(2000);
-    assert_eq!(database.walsender().await.unwrap().pid, walsender);
+    assert_eq!(database.walsender().await.unwrap().pid, walsender_pid);
 }

@@ -1,4 +1,7 @@
-//! Several servers in one connection string, of which one is the primary: another one after a failover.
+//! Tests connection strings that list several servers, and how the relay follows the primary through a failover.
+//!
+//! In the relay's status, `monitor.standbys[].copy` describes another server's copy of the slot. It is `synchronized`,
+//! `stale` for a slot that a former primary has kept, or `primary` if that server is a primary too.
 
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::postgres::{self, Settings as ConnectionSettings};
@@ -17,22 +20,22 @@ on_postgres!(
 
 const PORT: &str = "SELECT current_setting('port')";
 
-/// The ports of the servers to which the two kinds of connection lead, or why they lead to none.
+/// Opens an SQL connection and a replication connection. Returns the port of the server that each reached, or its error.
 async fn ports(url: &str) -> [Result<u16, String>; 2] {
     let settings = ConnectionSettings::parse(url, None).unwrap();
-    let ordinary = async {
+    let sql_port = async {
         let session = postgres::connect(&settings, "pgoutbox tests").await?;
         let row = session.query_one("asking for the port", PORT, &[]).await?;
         Ok::<u16, Failure>(row.get::<_, String>(0).parse().unwrap())
     };
-    let ordinary = ordinary.await;
-    let replication = tokio::task::spawn_blocking(move || {
+    let sql_port = sql_port.await;
+    let replication_port = tokio::task::spawn_blocking(move || {
         let mut connection = Connection::connect(&settings, "pgoutbox tests", None)?;
         let rows = connection.query("ask for the port", PORT)?;
         Ok::<u16, Failure>(rows[0][0].as_deref().unwrap().parse().unwrap())
     });
     let text = |failure: Failure| failure.to_string();
-    [ordinary.map_err(text), replication.await.unwrap().map_err(text)]
+    [sql_port.map_err(text), replication_port.await.unwrap().map_err(text)]
 }
 
 async fn both_connections_find_the_server_that_is_wanted(server: Server) {
@@ -41,8 +44,8 @@ async fn both_connections_find_the_server_that_is_wanted(server: Server) {
     let database = Database::create_on(&postgres.cluster(), "hosts").await;
     let name = database.name();
     let end = database.wal_end().await;
-    let old = postgres.cluster().port();
-    let new = standby.cluster().port();
+    let primary_port = postgres.cluster().port();
+    let standby_port = standby.cluster().port();
     let sql = standby.cluster().connect("postgres").await;
     wait_until("the standby to catch up", async || {
         (sql.lsn("SELECT pg_last_wal_replay_lsn()").await >= end).then_some(())
@@ -50,29 +53,38 @@ async fn both_connections_find_the_server_that_is_wanted(server: Server) {
     .await;
 
     let url = |target: &str| {
-        format!("postgres://{name}:relay@127.0.0.1:{new},localhost:{old}/{name}{target}")
+        format!(
+            "postgres://{name}:relay@127.0.0.1:{standby_port},localhost:{primary_port}/{name}{target}"
+        )
     };
     for (target, port) in [
-        ("", old),
-        ("?target_session_attrs=any", new),
-        ("?target_session_attrs=read-write", old),
-        ("?target_session_attrs=primary", old),
-        ("?target_session_attrs=read-only", new),
-        ("?target_session_attrs=standby", new),
-        ("?target_session_attrs=prefer-standby", new),
+        ("", primary_port),
+        ("?target_session_attrs=any", standby_port),
+        ("?target_session_attrs=read-write", primary_port),
+        ("?target_session_attrs=primary", primary_port),
+        ("?target_session_attrs=read-only", standby_port),
+        ("?target_session_attrs=standby", standby_port),
+        ("?target_session_attrs=prefer-standby", standby_port),
     ] {
         assert_eq!(ports(&url(target)).await, [Ok(port), Ok(port)], "{target}");
     }
 
+    // Without a primary, the error names both servers. After the promotion, the former standby is chosen.
     postgres.kill();
-    for refused in ports(&url("")).await {
-        let why = refused.unwrap_err();
-        let standby = format!("`127.0.0.1:{new}/{name}` is a standby");
-        assert!(why.contains(&standby) && why.contains(&format!("`localhost:{old}/")), "{why}");
+    for result in ports(&url("")).await {
+        let error = result.unwrap_err();
+        let standby = format!("`127.0.0.1:{standby_port}/{name}` is a standby");
+        assert!(
+            error.contains(&standby) && error.contains(&format!("`localhost:{primary_port}/")),
+            "{error}"
+        );
     }
     standby.promote().await;
-    assert_eq!(ports(&url("")).await, [Ok(new), Ok(new)]);
-    assert_eq!(ports(&url("?target_session_attrs=prefer-standby")).await, [Ok(new), Ok(new)]);
+    assert_eq!(ports(&url("")).await, [Ok(standby_port), Ok(standby_port)]);
+    assert_eq!(
+        ports(&url("?target_session_attrs=prefer-standby")).await,
+        [Ok(standby_port), Ok(standby_port)]
+    );
 }
 
 async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
@@ -80,13 +92,15 @@ async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
     let name = database.name();
     let port = database.cluster().port();
     let url = format!("postgres://{name}:hush-hush@127.0.0.1:{port},127.0.0.1:1/{name}");
-    for refused in ports(&url).await {
-        let why = refused.unwrap_err();
-        assert!(why.contains("28P01") && !why.contains("hush"), "{why}");
+    for result in ports(&url).await {
+        let error = result.unwrap_err();
+        // 28P01 is `invalid_password`. The error must not reveal the password.
+        assert!(error.contains("28P01") && !error.contains("hush"), "{error}");
     }
 }
 
-/// PostgreSQL has failover slots from 17 on. Nothing waits for the standby here, so it lacks an event that was sent.
+/// Failover slots need PostgreSQL 17. With an empty `synchronized_standby_slots`, the relay can deliver an event that the
+/// standby never receives.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
     let mut primary = PrivatePostgres::start(Server::Newest, &[]).await;
@@ -97,23 +111,29 @@ async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
     let topics = Topics::new(&kafka_brokers(), "follows");
     topics.create("order", 1, 1, &[]).await;
     let name = database.name();
-    let old = primary.cluster().port();
-    let new = standby.cluster().port();
-    let url = format!("postgres://{name}:relay@127.0.0.1:{old},127.0.0.1:{new}/{name}");
+    let primary_port = primary.cluster().port();
+    let standby_port = standby.cluster().port();
+    let url =
+        format!("postgres://{name}:relay@127.0.0.1:{primary_port},127.0.0.1:{standby_port}/{name}");
     let settings = Settings::new(&database, &topics).with("source.postgres.url", url);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    let there = standby.cluster().connect("postgres").await;
+    let standby_sql = standby.cluster().connect("postgres").await;
     let end = database.wal_end().await;
     let ready = format!(
         "SELECT 1 FROM pg_replication_slots WHERE slot_name = '{name}' AND synced AND NOT temporary
          AND pg_last_wal_replay_lsn() >= '{end}'"
     );
-    wait_until("the standby to have it all", async || there.value(&ready).await).await;
-    there.set("primary_conninfo", "").await;
-    let deaf = "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)";
-    wait_until("a standby that hears nothing", async || there.value(deaf).await).await;
+    wait_until("the standby to have it all", async || standby_sql.value(&ready).await).await;
+
+    // Disconnect the standby, and deliver an event that only the primary has.
+    standby_sql.set("primary_conninfo", "").await;
+    let receiver_has_stopped = "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)";
+    wait_until("a standby that hears nothing", async || {
+        standby_sql.value(receiver_has_stopped).await
+    })
+    .await;
     database.insert("order", "a", 1).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(1);
@@ -130,7 +150,8 @@ async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
     assert_eq!(relay.ended(), None);
 }
 
-/// A server in shutdown waits for the relay, which has to notice although a standby is next in its list.
+/// A server's shutdown waits for its walsender. The relay must notice the shutdown, although the next server in its
+/// connection string still accepts connections.
 async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     let mut primary = PrivatePostgres::start(server, &[]).await;
     let standby = primary.start_standby(&[]).await;
@@ -138,18 +159,20 @@ async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "switch");
     let name = database.name();
-    let old = primary.cluster().port();
-    let new = standby.cluster().port();
-    let url = format!("postgres://{name}:relay@127.0.0.1:{old},127.0.0.1:{new}/{name}");
+    let primary_port = primary.cluster().port();
+    let standby_port = standby.cluster().port();
+    let url =
+        format!("postgres://{name}:relay@127.0.0.1:{primary_port},127.0.0.1:{standby_port}/{name}");
     let settings = Settings::new(&database, &topics).with("source.postgres.url", url);
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
+    // Write WAL without an event just before the shutdown.
     database.sql().run("CREATE TABLE busy (x int)").await;
     let stop = tokio::task::block_in_place(|| primary.stop("fast"));
     assert!(stop.done, "no end after {:?}", stop.took);
 }
 
-/// A primary and a standby that synchronizes slots, each behind the relay's URL; the primary through a proxy.
+/// A primary and a standby that synchronizes its slots. The relay's URL lists both, and reaches the primary through a proxy.
 struct FailoverPair {
     primary: PrivatePostgres,
     standby: PrivatePostgres,
@@ -167,9 +190,11 @@ impl FailoverPair {
         database.create_outbox().await;
         let proxy = Proxy::start(primary.cluster().port()).await;
         let name = database.name();
-        let old = proxy.port();
-        let new = standby.cluster().port();
-        let url = format!("postgres://{name}:relay@127.0.0.1:{old},127.0.0.1:{new}/{name}");
+        let primary_port = proxy.port();
+        let standby_port = standby.cluster().port();
+        let url = format!(
+            "postgres://{name}:relay@127.0.0.1:{primary_port},127.0.0.1:{standby_port}/{name}"
+        );
         let settings = Settings::stdout(&database)
             .with("source.postgres.url", url)
             .with("monitor.interval", "1s");
@@ -177,11 +202,12 @@ impl FailoverPair {
         Self { primary, standby, database, proxy, settings }
     }
 
-    /// A copy becomes permanent only while the primary writes.
-    async fn wait_copy(&self, relay: &Relay, copy: &str) {
-        wait_until(&format!("a {copy} copy"), async || {
+    /// Waits until the relay reports `state` for the standby's copy of the slot. It keeps writing WAL on the primary, because
+    /// the copy would otherwise stay temporary.
+    async fn wait_copy(&self, relay: &Relay, state: &str) {
+        wait_until(&format!("a {state} copy"), async || {
             self.database.sql().run("SELECT pg_current_xact_id(), pg_log_standby_snapshot()").await;
-            (relay.status().await?["monitor"]["standbys"][0]["copy"] == copy).then_some(())
+            (relay.status().await?["monitor"]["standbys"][0]["copy"] == state).then_some(())
         })
         .await;
     }
@@ -190,7 +216,7 @@ impl FailoverPair {
 #[tokio::test(flavor = "multi_thread")]
 async fn both_relays_leave_a_frozen_primary() {
     let pair = FailoverPair::start().await;
-    // Only the search for a new primary can end these sessions within the test's patience.
+    // With this timeout, only the search for a new primary can end the sessions before the test times out.
     let settings = pair.settings.clone().with("source.postgres.wal_sender_timeout", "10m");
     let mut first = Relay::streaming(&settings).await;
     let mut second = Relay::start(&settings.with_free_http_port());
@@ -214,18 +240,21 @@ async fn the_former_primarys_slot_is_reported_and_dropped() {
     pair.wait_copy(&relay, "synchronized").await;
     assert!(tokio::task::block_in_place(|| pair.primary.stop("fast")).done);
     pair.standby.promote().await;
-    let new = pair.standby.cluster();
-    new.connect("postgres")
+    let new_primary = pair.standby.cluster();
+    new_primary
+        .connect("postgres")
         .await
         .run("SELECT pg_create_physical_replication_slot('old', true)")
         .await;
+
+    // Restart the former primary as a standby. It still has the relay's old slot.
     std::fs::write(pair.primary.data_directory().join("standby.signal"), "").unwrap();
-    let conninfo = format!("--primary_conninfo={}", new.url("postgres"));
+    let conninfo = format!("--primary_conninfo={}", new_primary.url("postgres"));
     pair.primary
         .start_again_with(&[&conninfo, "--primary_slot_name=old", "--hot_standby_feedback=on"])
         .await;
 
-    // Without synchronization, nothing would replace the slot.
+    // Without slot synchronization, nothing would replace that slot, so the relay reports it but does not drop it.
     let is_stale = |status: &serde_json::Value| status["monitor"]["standbys"][0]["copy"] == "stale";
     relay.wait_status("a stale slot", is_stale).await;
     assert_eq!(relay.metric("pgoutbox_slot_unsynchronized_standbys", &[]).await, Some(1.0));
@@ -250,19 +279,21 @@ async fn a_second_primary_is_reported_in_both_modes() {
     pair.standby.promote().await;
 
     let polling = pair.settings.clone().with("source.postgres.mode", "table").with_free_http_port();
-    let is_reported = async |relay: &mut Relay, settings: &Settings| {
-        let is_primary = |it: &serde_json::Value| it["monitor"]["standbys"][0]["copy"] == "primary";
+    let assert_reported = async |relay: &mut Relay, settings: &Settings| {
+        let is_primary =
+            |status: &serde_json::Value| status["monitor"]["standbys"][0]["copy"] == "primary";
         relay.wait_status("a second primary", is_primary).await;
         assert_eq!(relay.metric("pgoutbox_other_primaries", &[]).await, Some(1.0));
         let checked = tokio::task::block_in_place(|| Relay::command(settings, "check", &[]));
         let printed = String::from_utf8_lossy(&checked.stdout);
         assert!(printed.contains("is also a primary"), "{checked:?}");
     };
-    is_reported(&mut relay, &pair.settings).await;
+    assert_reported(&mut relay, &pair.settings).await;
+
     relay.terminate().await;
     let columns = "ALTER TABLE outbox ADD seq bigint GENERATED BY DEFAULT AS IDENTITY, \
                    ADD xid xid8 DEFAULT pg_current_xact_id()";
     pair.database.sql().run(columns).await;
     Relay::init(&polling, &pair.database.admin_url());
-    is_reported(&mut Relay::streaming(&polling).await, &polling).await;
+    assert_reported(&mut Relay::streaming(&polling).await, &polling).await;
 }

@@ -1,21 +1,29 @@
-//! Stands in for STS, the container's endpoint and the instance metadata service. Each access key names its source.
+//! Mocks STS, the container credentials endpoint and the instance metadata service for the `aws_iam` tests.
+//!
+//! Each access key ID names its source, so that a test can tell which credentials the relay used. Every secret contains
+//! `hush`, which the tests search for in the relay's output. All functions return an HTTP status and a body.
 
 use serde_json::json;
 
 const LATER: &str = "2999-01-01T00:00:00Z";
 
+/// Returns the response to the raw text of an HTTP request.
 pub(super) fn answer(request: &str) -> (u16, String) {
     let has = |text: &str| request.contains(text);
-    match request.split(' ').nth(1).unwrap_or_default() {
+    let path = request.split(' ').nth(1).unwrap_or_default();
+    match path {
+        // These are STS requests. The role names `denied` and `throttled` select an error.
         "/" if has("role%2Fdenied") => refusal(403, "AccessDenied", "not authorized to assume it"),
         "/" if has("role%2Fthrottled") => refusal(400, "Throttling", "Rate exceeded"),
         "/" if has("Action=AssumeRoleWithWebIdentity&") && has("WebIdentityToken=hush-token") => {
             assumed("AssumeRoleWithWebIdentity", "WEB")
         }
         "/" if has("Action=AssumeRole&") => assumed("AssumeRole", "ASSUMED"),
+        // These paths serve as container credentials endpoints.
         "/pod" if has("authorization: hush-token") => keys("POD", LATER),
         "/expired" => keys("OLD", "2001-01-01T00:00:00Z"),
         "/busy" => (429, String::new()),
+        // These paths belong to the instance metadata service.
         "/latest/api/token" => (200, "hush-token".to_owned()),
         "/latest/meta-data/iam/security-credentials/" => (200, "relay".to_owned()),
         "/latest/meta-data/iam/security-credentials/relay" => keys("INSTANCE", LATER),
@@ -23,9 +31,9 @@ pub(super) fn answer(request: &str) -> (u16, String) {
     }
 }
 
-fn keys(id: &str, expiration: &str) -> (u16, String) {
+fn keys(access_key_id: &str, expiration: &str) -> (u16, String) {
     let keys = json!({
-        "AccessKeyId": id,
+        "AccessKeyId": access_key_id,
         "SecretAccessKey": "hush",
         "Token": "hush-session",
         "Expiration": expiration,
@@ -33,9 +41,9 @@ fn keys(id: &str, expiration: &str) -> (u16, String) {
     (200, keys.to_string())
 }
 
-fn assumed(action: &str, id: &str) -> (u16, String) {
+fn assumed(action: &str, access_key_id: &str) -> (u16, String) {
     let keys = format!(
-        "<AccessKeyId>{id}</AccessKeyId><SecretAccessKey>hush</SecretAccessKey>\
+        "<AccessKeyId>{access_key_id}</AccessKeyId><SecretAccessKey>hush</SecretAccessKey>\
          <SessionToken>hush-session</SessionToken><Expiration>{LATER}</Expiration>"
     );
     let result = format!("<{action}Result><Credentials>{keys}</Credentials></{action}Result>");
