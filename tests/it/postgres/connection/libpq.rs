@@ -1,5 +1,18 @@
-//! psql and both of the relay's connections get the same connection string, environment and certificates, and must
-//! come to the same verdict. The exceptions are those that docs/connection-strings.md lists.
+//! Tests that the relay's SQL and replication connections behave as psql does with the same connection string, environment
+//! and certificates. The exceptions are those that docs/connection-strings.md lists.
+//!
+//! A *verdict* says whether a connection is refused, plain or encrypted. `expect_verdict` expects the same one from every
+//! client, and `expect_psql_and_relay` takes that of psql and then that of the relay. `$` expands to the clients' home
+//! directory, which holds the certificates, keys and certificate revocation lists (CRLs). The server has these roles:
+//!
+//! | Role | Rule in `pg_hba.conf` |
+//! |---|---|
+//! | `anyhow` (the default) | `trust` |
+//! | `plain`, `encrypted` | `trust`, only without TLS and only with TLS respectively |
+//! | `scram`, `hashed`, `clear` | `scram-sha-256`, `md5` and `password` respectively |
+//! | `certified` | `cert` |
+//! | `twofold` | `scram-sha-256` with TLS, and `trust` without it |
+//! | `exposed` | `password`, only without TLS |
 
 mod files;
 mod stage;
@@ -16,52 +29,55 @@ const CHAIN: &str = "sslmode=verify-ca&sslrootcert=$/ca.pem";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_certificates_are_judged_as_by_psql() {
-    let mut stage = Stage::start().await;
-    let named = |common_name, alternatives| Leaf { common_name, alternatives, ..Leaf::usual() };
-    // The verdicts of `verify-full` for the name and for the address.
+    let mut fixture = Stage::start().await;
+    let with_names =
+        |common_name, alternatives| Leaf { common_name, alternatives, ..Leaf::usual() };
+    // Each certificate has a common name and subject alternative names. The verdicts are those of `verify-full` for the host
+    // `localhost` and for `127.0.0.1`.
     for (leaf, by_name, by_address) in [
         (Leaf::usual(), Encrypted, Refused),
-        (Leaf { is_version_1: true, ..named("localhost", &[]) }, Encrypted, Refused),
+        (Leaf { is_version_1: true, ..with_names("localhost", &[]) }, Encrypted, Refused),
         (Leaf { is_p521: true, ..Leaf::usual() }, Encrypted, Refused),
-        (named("LOCALHOST", &[]), Encrypted, Refused),
-        (named("localhost", &["DNS:other.example"]), Refused, Refused),
-        (named("localhost", &["IP:127.0.0.1"]), Encrypted, Encrypted),
-        (named("127.0.0.1", &["DNS:other.example"]), Refused, Encrypted),
-        (named("127.0.0.1", &["IP:127.0.0.2"]), Refused, Refused),
-        (named("other", &["DNS:*", "DNS:local*", "DNS:127.0.0.1"]), Refused, Encrypted),
+        (with_names("LOCALHOST", &[]), Encrypted, Refused),
+        (with_names("localhost", &["DNS:other.example"]), Refused, Refused),
+        (with_names("localhost", &["IP:127.0.0.1"]), Encrypted, Encrypted),
+        (with_names("127.0.0.1", &["DNS:other.example"]), Refused, Encrypted),
+        (with_names("127.0.0.1", &["IP:127.0.0.2"]), Refused, Refused),
+        (with_names("other", &["DNS:*", "DNS:local*", "DNS:127.0.0.1"]), Refused, Encrypted),
     ] {
-        stage.present(&leaf).await;
-        stage.agree("", Encrypted).await;
-        stage.agree(CHAIN, Encrypted).await;
-        stage.agree(FULL, by_name).await;
-        stage.agree(&format!("{FULL}&host=127.0.0.1"), by_address).await;
+        fixture.present(&leaf).await;
+        fixture.agree("", Encrypted).await;
+        fixture.agree(CHAIN, Encrypted).await;
+        fixture.agree(FULL, by_name).await;
+        fixture.agree(&format!("{FULL}&host=127.0.0.1"), by_address).await;
     }
 
-    stage.present(&Leaf { is_expired: true, ..Leaf::usual() }).await;
-    stage.agree("sslmode=require", Encrypted).await;
-    stage.agree(CHAIN, Refused).await;
+    fixture.present(&Leaf { is_expired: true, ..Leaf::usual() }).await;
+    fixture.agree("sslmode=require", Encrypted).await;
+    fixture.agree(CHAIN, Refused).await;
 
-    stage.present(&Leaf { is_self_signed: true, ..Leaf::usual() }).await;
-    stage.agree("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
-    stage.agree(CHAIN, Refused).await;
-    stage.agree("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
-    stage.compare(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted).await;
+    fixture.present(&Leaf { is_self_signed: true, ..Leaf::usual() }).await;
+    fixture.agree("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
+    fixture.agree(CHAIN, Refused).await;
+    fixture.agree("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
+    fixture.compare(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted).await;
 
-    stage.present(&Leaf { has_issuers_subject: true, ..Leaf::usual() }).await;
-    stage.compare(&[], FULL, Refused, Encrypted).await;
-    stage.agree(&format!("{FULL}&host=127.0.0.1"), Refused).await;
-    stage.agree(&format!("{FULL}&sslcrl=$/revoked.crl"), Refused).await;
-    let other = Files::new();
-    stage.agree(&other.expand(FULL), Refused).await;
-    stage.present(&Leaf { has_issuers_subject: true, is_expired: true, ..Leaf::usual() }).await;
-    stage.agree(FULL, Refused).await;
-    stage.finish();
+    // OpenSSL mistakes a certificate with its issuer's subject for a self-signed one. The relay verifies it normally.
+    fixture.present(&Leaf { has_issuers_subject: true, ..Leaf::usual() }).await;
+    fixture.compare(&[], FULL, Refused, Encrypted).await;
+    fixture.agree(&format!("{FULL}&host=127.0.0.1"), Refused).await;
+    fixture.agree(&format!("{FULL}&sslcrl=$/revoked.crl"), Refused).await;
+    let other_ca_files = Files::new();
+    fixture.agree(&other_ca_files.expand(FULL), Refused).await;
+    fixture.present(&Leaf { has_issuers_subject: true, is_expired: true, ..Leaf::usual() }).await;
+    fixture.agree(FULL, Refused).await;
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_lists_and_usual_files_count_as_for_psql() {
-    let mut stage = Stage::start().await;
-    stage.agree("sslmode=verify-ca", Refused).await;
+    let mut fixture = Stage::start().await;
+    fixture.agree("sslmode=verify-ca", Refused).await;
     for (parameters, verdict) in [
         ("sslcrl=$/empty.crl", Encrypted),
         ("sslcrl=$/revoked.crl", Refused),
@@ -70,31 +86,33 @@ async fn revocation_lists_and_usual_files_count_as_for_psql() {
         ("sslcrldir=$/revoked", Refused),
         ("sslcrldir=$/.postgresql", Refused),
     ] {
-        stage.agree(&format!("{FULL}&{parameters}"), verdict).await;
+        fixture.agree(&format!("{FULL}&{parameters}"), verdict).await;
     }
-    stage.agree_with(&[("PGSSLCRL", "$/revoked.crl")], FULL, Refused).await;
-    stage.agree_with(&[("PGSSLCRLDIR", "$/revoked")], FULL, Refused).await;
+    fixture.agree_with(&[("PGSSLCRL", "$/revoked.crl")], FULL, Refused).await;
+    fixture.agree_with(&[("PGSSLCRLDIR", "$/revoked")], FULL, Refused).await;
 
-    stage.files.copy("revoked.crl", ".postgresql/root.crl");
-    stage.agree("sslmode=require", Encrypted).await;
-    stage.agree(FULL, Refused).await;
-    stage.agree(&format!("{FULL}&sslcrldir=$/empty"), Encrypted).await;
-    stage.files.copy("ca.pem", ".postgresql/root.crt");
-    stage.agree("sslmode=require", Refused).await;
-    stage.agree("sslmode=verify-full&sslcrl=$/empty.crl", Encrypted).await;
+    // A CRL at the default path applies once there is a root certificate, unless another CRL is named.
+    fixture.files.copy("revoked.crl", ".postgresql/root.crl");
+    fixture.agree("sslmode=require", Encrypted).await;
+    fixture.agree(FULL, Refused).await;
+    fixture.agree(&format!("{FULL}&sslcrldir=$/empty"), Encrypted).await;
+    fixture.files.copy("ca.pem", ".postgresql/root.crt");
+    fixture.agree("sslmode=require", Refused).await;
+    fixture.agree("sslmode=verify-full&sslcrl=$/empty.crl", Encrypted).await;
 
-    stage.files.copy("empty.crl", ".postgresql/root.crl");
-    stage.files.copy("client.key", ".postgresql/postgresql.key");
-    stage.agree("user=certified&sslcert=$/client.pem", Encrypted).await;
-    stage.files.copy("client.pem", ".postgresql/postgresql.crt");
-    stage.agree("user=certified", Encrypted).await;
-    stage.agree_with(&[("PGSSLCERTMODE", "disable")], "user=certified", Refused).await;
-    stage.finish();
+    // The client's key and certificate are found at their default paths.
+    fixture.files.copy("empty.crl", ".postgresql/root.crl");
+    fixture.files.copy("client.key", ".postgresql/postgresql.key");
+    fixture.agree("user=certified&sslcert=$/client.pem", Encrypted).await;
+    fixture.files.copy("client.pem", ".postgresql/postgresql.crt");
+    fixture.agree("user=certified", Encrypted).await;
+    fixture.agree_with(&[("PGSSLCERTMODE", "disable")], "user=certified", Refused).await;
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn encryption_is_negotiated_as_by_psql() {
-    let mut stage = Stage::start().await;
+    let mut fixture = Stage::start().await;
     for (mode, verdicts) in [
         ("disable", [Plain, Plain, Refused]),
         ("allow", [Plain, Plain, Encrypted]),
@@ -102,9 +120,10 @@ async fn encryption_is_negotiated_as_by_psql() {
         ("require", [Encrypted, Refused, Encrypted]),
     ] {
         for (user, verdict) in ["anyhow", "plain", "encrypted"].into_iter().zip(verdicts) {
-            stage.agree(&format!("sslmode={mode}&user={user}"), verdict).await;
+            fixture.agree(&format!("sslmode={mode}&user={user}"), verdict).await;
         }
     }
+
     for (parameters, verdict) in [
         ("ssl=true&user=plain", Refused),
         ("ssl=true&sslsni=0", Encrypted),
@@ -117,32 +136,33 @@ async fn encryption_is_negotiated_as_by_psql() {
         ("sslmode=require&ssl_min_protocol_version=tlsv1.3", Encrypted),
         ("ssl_min_protocol_version=TLSv1.3&ssl_max_protocol_version=TLSv1.2", Refused),
     ] {
-        stage.agree(parameters, verdict).await;
+        fixture.agree(parameters, verdict).await;
     }
-    stage.agree_with(&[("PGREQUIRESSL", "1")], "user=plain", Refused).await;
-    stage.compare(&[("PGGSSENCMODE", "require")], "", Refused, Encrypted).await;
-    stage.agree_with(&[("PGHOSTADDR", "127.0.0.1")], "", Encrypted).await;
-    stage.agree_with(&[("PGSSLCRL", "$/revoked.crl")], "sslmode=require", Encrypted).await;
-    stage.agree("sslrootcert=$/missing", Encrypted).await;
+    fixture.agree_with(&[("PGREQUIRESSL", "1")], "user=plain", Refused).await;
+    fixture.compare(&[("PGGSSENCMODE", "require")], "", Refused, Encrypted).await;
+    fixture.agree_with(&[("PGHOSTADDR", "127.0.0.1")], "", Encrypted).await;
+    fixture.agree_with(&[("PGSSLCRL", "$/revoked.crl")], "sslmode=require", Encrypted).await;
+    fixture.agree("sslrootcert=$/missing", Encrypted).await;
 
-    stage.set("ssl_min_protocol_version", "TLSv1.3").await;
-    let old = [("PGSSLMAXPROTOCOLVERSION", "TLSv1.2")];
-    stage.agree_with(&old, "sslmode=require", Refused).await;
-    stage.compare(&old, "sslmode=prefer", Plain, Encrypted).await;
-    stage.agree("sslmode=prefer&ssl_max_protocol_version=TLSv1.2", Plain).await;
-    stage.set("ssl_min_protocol_version", "TLSv1.2").await;
-    stage.set("ssl_max_protocol_version", "TLSv1.2").await;
-    stage.agree("sslmode=require&ssl_min_protocol_version=TLSv1.3", Refused).await;
-    stage.set("ssl", "off").await;
-    stage.agree("sslmode=prefer", Plain).await;
-    stage.agree("sslmode=allow&user=encrypted", Refused).await;
-    stage.agree("sslmode=require", Refused).await;
-    stage.finish();
+    fixture.set("ssl_min_protocol_version", "TLSv1.3").await;
+    let max_tls_1_2 = [("PGSSLMAXPROTOCOLVERSION", "TLSv1.2")];
+    fixture.agree_with(&max_tls_1_2, "sslmode=require", Refused).await;
+    fixture.compare(&max_tls_1_2, "sslmode=prefer", Plain, Encrypted).await;
+    fixture.agree("sslmode=prefer&ssl_max_protocol_version=TLSv1.2", Plain).await;
+    fixture.set("ssl_min_protocol_version", "TLSv1.2").await;
+    fixture.set("ssl_max_protocol_version", "TLSv1.2").await;
+    fixture.agree("sslmode=require&ssl_min_protocol_version=TLSv1.3", Refused).await;
+
+    fixture.set("ssl", "off").await;
+    fixture.agree("sslmode=prefer", Plain).await;
+    fixture.agree("sslmode=allow&user=encrypted", Refused).await;
+    fixture.agree("sslmode=require", Refused).await;
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_are_restricted_as_by_psql() {
-    let mut stage = Stage::start().await;
+    let mut fixture = Stage::start().await;
     for (parameter, allowed) in [
         ("require_auth=none", &["anyhow"][..]),
         ("require_auth=scram-sha-256", &["scram"]),
@@ -153,9 +173,10 @@ async fn logins_are_restricted_as_by_psql() {
     ] {
         for user in ["anyhow", "scram", "hashed", "clear"] {
             let verdict = if allowed.contains(&user) { Encrypted } else { Refused };
-            stage.agree(&format!("user={user}&{parameter}"), verdict).await;
+            fixture.agree(&format!("user={user}&{parameter}"), verdict).await;
         }
     }
+
     let certified = "user=certified&sslcert=$/client.pem&sslkey=$";
     for (parameters, verdict) in [
         ("require_auth=none,!md5", Refused),
@@ -170,18 +191,18 @@ async fn logins_are_restricted_as_by_psql() {
         (&format!("{certified}/encrypted.key&sslpassword=hush"), Encrypted),
         (&format!("{certified}/encrypted.key&sslpassword=wrong"), Refused),
     ] {
-        stage.agree(parameters, verdict).await;
+        fixture.agree(parameters, verdict).await;
     }
-    stage.agree_with(&[("PGREQUIREAUTH", "scram-sha-256")], "", Refused).await;
-    stage.finish();
+    fixture.agree_with(&[("PGREQUIREAUTH", "scram-sha-256")], "", Refused).await;
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_differences_from_psql_exist() {
-    let mut stage = Stage::start().await;
+    let mut fixture = Stage::start().await;
+    // This key file is world-readable.
     let readable = "user=certified&sslcert=$/client.pem&sslkey=$/readable.pem";
-    // The verdicts of psql and of the relay.
-    for (parameters, theirs, ours) in [
+    for (parameters, psql_verdict, relay_verdict) in [
         ("sslmode=require&sslrootcert=$/missing", Encrypted, Refused),
         ("sslcert=$/missing&sslkey=$/missing", Encrypted, Refused),
         (&format!("{FULL}&sslcrl=$/missing"), Encrypted, Refused),
@@ -192,34 +213,34 @@ async fn the_documented_differences_from_psql_exist() {
         ("sslmode=verify-full&sslrootcert=$/server.pem", Refused, Encrypted),
         (readable, Refused, Encrypted),
     ] {
-        stage.compare(&[], parameters, theirs, ours).await;
+        fixture.compare(&[], parameters, psql_verdict, relay_verdict).await;
     }
-    stage.finish();
+    fixture.finish();
 }
 
-/// In a process of its own, since the system's roots are found through the process's environment.
+/// The relay runs as a separate process here, because `SSL_CERT_FILE` in its environment selects the system's CAs.
 #[tokio::test(flavor = "multi_thread")]
 async fn verification_without_a_root_file_trusts_the_system() {
-    let stage = Stage::start().await;
-    let database = Database::create_on(&stage.postgres.cluster(), "system").await;
+    let fixture = Stage::start().await;
+    let database = Database::create_on(&fixture.postgres.cluster(), "system").await;
     database.create_outbox().await;
     Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
     let url = database.relay_url().replace("127.0.0.1", "localhost");
-    let with = |mode: &str| settings(&database, &format!("{url}?sslmode={mode}"));
+    let settings_with_sslmode = |mode: &str| settings(&database, &format!("{url}?sslmode={mode}"));
     let start = |mode: &str, files: &Files| {
         let roots = files.expand("$/ca.pem");
-        Relay::start_with(&with(mode), &[], &[("SSL_CERT_FILE", &roots)])
+        Relay::start_with(&settings_with_sslmode(mode), &[], &[("SSL_CERT_FILE", &roots)])
     };
-    let other = Files::new();
+    let other_ca_files = Files::new();
     for mode in ["verify-ca", "verify-full"] {
-        let mut relay = start(mode, &other);
+        let mut relay = start(mode, &other_ca_files);
         assert_eq!(relay.wait_exit().await.code(), Some(1));
         assert!(relay.whole_log().contains("certificate verify failed"), "{}", relay.whole_log());
     }
-    let mut relay = start("verify-ca", &stage.files);
+    let mut relay = start("verify-ca", &fixture.files);
     relay.wait_state("streaming").await;
     relay.terminate().await;
     let log = relay.whole_log();
     assert_eq!(log.matches("without a CA file accepts any server").count(), 1, "{log}");
-    start("verify-full", &stage.files).wait_state("streaming").await;
+    start("verify-full", &fixture.files).wait_state("streaming").await;
 }

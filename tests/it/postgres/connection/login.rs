@@ -1,4 +1,6 @@
-//! Who logs in, and the ways to write where a server is.
+//! Tests the forms of a connection string, the sources of its defaults, and that a failed login never reveals a password.
+//!
+//! A test's role is named after its database, and has the password `relay`. SQLSTATE 28P01 is `invalid_password`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -21,7 +23,7 @@ on_postgres!(
     a25_an_abstract_socket_leads_to_the_server,
 );
 
-/// Everything that a URL, a quoted value and a shell would want escaped.
+/// A password with the characters that must be escaped in a URL, a quoted value or a shell.
 const PASSWORD: &str = r"p@ss:w/rd?#%25 $é'\";
 
 async fn every_form_of_a_connection_string_leads_to_the_server(server: Server) {
@@ -43,12 +45,13 @@ async fn every_form_of_a_connection_string_leads_to_the_server(server: Server) {
         format!("host=127.0.0.1 port={port} user={name} password='{quoted}' dbname = {name}"),
         format!("host={directory} port={port} user={name} password='{quoted}' dbname={name}"),
     ] {
-        // With all there is to say.
+        // Even the most verbose log must not contain the password.
         let environment = [("PGOUTBOX_LOG", "trace")];
         let mut relay = Relay::start_with(&settings(&database, &url), &[], &environment);
         relay.wait_state("streaming").await;
         for path in ["/status", "/metrics", "/readyz"] {
-            is_not_shown(&relay.get(path).await.unwrap().1, &[PASSWORD, &escaped]);
+            let (_status, body) = relay.get(path).await.unwrap();
+            is_not_shown(&body, &[PASSWORD, &escaped]);
         }
         assert!(relay.terminate().await.success());
         is_not_shown(&relay.log(), &[PASSWORD, &escaped, &quoted]);
@@ -78,13 +81,14 @@ async fn a_wrong_password_ends_the_start_and_is_never_shown(server: Server) {
         assert!(text.contains("28P01"), "{text}");
         is_not_shown(&text, &["hush-hush"]);
     }
-    // A password with an unescaped `/` spills into the rest of the URL.
+
+    // A password with an unescaped `/` spills into the rest of the URL. That is a configuration error, with exit code 2.
     let (code, text) = end_of(&settings(&database, &url.replace("hush", "hu/sh")), "run");
     assert_eq!(code, Some(2), "{text}");
     is_not_shown(&text, &["hu/sh", "sh-hu"]);
 }
 
-/// The configuration names a service only; its file, the environment and the password file say the rest.
+/// The connection string names only a service. The service file, the environment and the password file supply the rest.
 async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
     let database = Database::create(server, "libpq").await;
     database.create_outbox().await;
@@ -92,16 +96,20 @@ async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
     let name = database.name();
     let port = database.cluster().port();
     let dir = TempDir::new().unwrap();
-    let put = |file: &str, text: &str| {
+    let write_private_file = |file: &str, text: &str| {
         let path = dir.path().join(file);
         fs::write(&path, text).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         path.display().to_string()
     };
-    let services = put("services", &format!("[shop]\nport={port}\nuser={name}\ndbname={name}\n"));
-    let passwords = put("passwords", &format!("*:{port}:{name}:{name}:relay\n"));
+    let services = write_private_file(
+        "services",
+        &format!("[shop]\nport={port}\nuser={name}\ndbname={name}\n"),
+    );
+    let passwords = write_private_file("passwords", &format!("*:{port}:{name}:{name}:relay\n"));
     let mut environment = [
         ("PGHOST", "127.0.0.1"),
+        // The service file's port must take precedence over this one.
         ("PGPORT", "1"),
         ("PGSERVICEFILE", &*services),
         ("PGPASSFILE", &*passwords),
@@ -111,7 +119,8 @@ async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
     relay.wait_state("streaming").await;
     assert!(relay.terminate().await.success());
 
-    let wrong = put("wrong", "*:*:*:*:hush-hush\n");
+    // Point `PGPASSFILE` at a file with a wrong password.
+    let wrong = write_private_file("wrong", "*:*:*:*:hush-hush\n");
     environment[3].1 = &wrong;
     let mut relay = Relay::start_with(&settings, &[], &environment);
     assert_eq!(relay.wait_exit().await.code(), Some(1));
@@ -120,26 +129,27 @@ async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
     is_not_shown(&log, &["hush-hush"]);
 }
 
-/// The connection of replication keeps its name, by which the relay is known.
+/// There are two exceptions. The replication connection keeps its own application name, which identifies the relay, and
+/// both connections override `datestyle`.
 async fn a25_a_session_has_the_name_and_the_options_of_the_string(server: Server) {
     let database = Database::create(server, "options").await;
     let url = format!(
         "{}?application_name=shop%20events&options=-c%20work_mem%3D7MB%20-c%20datestyle%3DGerman",
         database.relay_url()
     );
-    let (ordinary, mut replication) = connect_both(&url).await;
-    let asked = "SELECT current_setting('application_name'), current_setting('work_mem'),
+    let (sql_session, mut replication) = connect_both(&url).await;
+    let query = "SELECT current_setting('application_name'), current_setting('work_mem'),
                         current_setting('datestyle')";
-    let row = ordinary.query_one("asking", asked, &[]).await.unwrap();
+    let row = sql_session.query_one("asking", query, &[]).await.unwrap();
     let texts = [0, 1, 2].map(|column| row.get::<_, String>(column));
     assert_eq!(texts, ["shop events", "7MB", "ISO, MDY"]);
-    let rows = tokio::task::spawn_blocking(move || replication.query("ask", asked).unwrap()).await;
+    let rows = tokio::task::spawn_blocking(move || replication.query("ask", query).unwrap()).await;
     let texts: Vec<_> = rows.unwrap().concat().into_iter().flatten().collect();
     assert_eq!(texts[..2], ["pgoutbox tests", "7MB"]);
     assert!(texts[2].starts_with("ISO"), "{texts:?}");
 }
 
-/// libpq writes such a socket with an `@` in front.
+/// In libpq, a host that begins with `@` is a Unix socket in the abstract namespace.
 async fn a25_an_abstract_socket_leads_to_the_server(server: Server) {
     let name = format!("@pgoutbox-{}", uuid::Uuid::new_v4());
     let postgres = PrivatePostgres::start(server, &[("unix_socket_directories", &name)]).await;
@@ -149,9 +159,10 @@ async fn a25_an_abstract_socket_leads_to_the_server(server: Server) {
     connect_both(&format!("host={name} port={port} user={user} password=relay")).await;
 }
 
-/// Something else at the server's address ends each attempt in time, with one error that names it.
+/// If the peer is not a working PostgreSQL server, each attempt must end promptly with an error that names the address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a26_what_hangs_or_talks_nonsense_is_given_up_in_time() {
+    // The peer stays silent, accepts TLS (`S`), declines TLS (`N`) or speaks HTTP, and then hangs.
     for answer in ["", "S", "N", "HTTP/1.1 400 Bad Request\r\n\r\n"] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -177,7 +188,7 @@ async fn a26_what_hangs_or_talks_nonsense_is_given_up_in_time() {
     }
 }
 
-/// Exit code of a command that ends by itself, and all it prints.
+/// Runs a command until it exits. Returns its exit code, and stdout followed by stderr.
 fn end_of(settings: &crate::support::Settings, command: &str) -> (Option<i32>, String) {
     let output = tokio::task::block_in_place(|| Relay::command(settings, command, &[]));
     let text = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());

@@ -1,4 +1,4 @@
-//! `sslmode` has libpq's meaning, for the ordinary connection and for that of replication.
+//! Tests that `sslmode`, certificates and channel binding work as in libpq, for both SQL and replication connections.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ on_postgres!(
     a26_a_login_is_bound_to_the_servers_certificate
 );
 
-/// The only name in the server's certificate; `127.0.0.1` leads to it too and is not in there.
+/// The only name in the server's certificate. Connecting to `127.0.0.1` instead causes a host name mismatch.
 const HOST: &str = "localhost";
 
 async fn every_sslmode_encrypts_both_connections_or_neither(server: Server) {
@@ -56,10 +56,10 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
         );
     }
 
-    // One that nobody has heard of, and one with the name of the right one.
+    // Trust the wrong CA: first one with another name, and then one with the right name but another key.
     for authority in ["theirs", "ours"] {
-        let stranger = Certificates::new(authority, HOST);
-        let url = format!("{}?{}", named(&database), verify_full(&stranger.authority()));
+        let wrong_ca = Certificates::new(authority, HOST);
+        let url = format!("{}?{}", named(&database), verify_full(&wrong_ca.authority()));
         for failure in refusals(&url).await {
             assert_eq!(failure.class(), Class::Fixable, "{failure}");
             assert!(failure.to_string().contains("certificate verify failed"), "{failure}");
@@ -94,9 +94,10 @@ async fn a26_what_is_wrong_with_a_certificate_is_named(server: Server) {
     let premature = |params: &mut CertificateParams| {
         params.not_before = rcgen::date_time_ymd(2999, 1, 1);
     };
-    let spoilt: [(fn(&mut CertificateParams), _, _); 2] =
+    // Each case has the change, a part of the error and a part of the fix. `xpired` matches either capitalization.
+    let cases: [(fn(&mut CertificateParams), _, _); 2] =
         [(expired, "xpired", "renew"), (premature, "not yet valid", "clocks")];
-    for (change, reason, fix) in spoilt {
+    for (change, reason, fix) in cases {
         let certificates = Certificates::new("ours", HOST);
         certificates.spoil(HOST, change);
         let postgres = encrypting(server, &certificates).await;
@@ -111,7 +112,7 @@ async fn a26_what_is_wrong_with_a_certificate_is_named(server: Server) {
     }
 }
 
-/// Without a password; from 17 on also where TLS begins without a question.
+/// From PostgreSQL 17 on, this also covers `sslnegotiation=direct`, which starts TLS without an `SSLRequest`.
 async fn a_client_certificate_is_a_login(server: Server) {
     let certificates = Certificates::new("ours", HOST);
     let postgres = encrypting(server, &certificates).await;
@@ -135,13 +136,16 @@ async fn a_client_certificate_is_a_login(server: Server) {
          &ssl_min_protocol_version=TLSv1.3",
         verify_full(&authority)
     );
+
+    // Once the rules apply, a login without a certificate fails with 28000 (`invalid_authorization_specification`).
     wait_until("the new rules", async || {
         let refused = refusals(&url).await;
         refused.iter().all(|failure| failure.peer_code() == Some("28000")).then_some(())
     })
     .await;
-    let plain = format!("{url}&sslcert={certificate}&sslkey={key}");
-    let relay = Relay::streaming(&settings(&database, &plain)).await;
+
+    let url_with_unencrypted_key = format!("{url}&sslcert={certificate}&sslkey={key}");
+    let relay = Relay::streaming(&settings(&database, &url_with_unencrypted_key)).await;
     assert_eq!(encrypted(database.sql()).await, [true; 3]);
     drop(relay);
 
@@ -163,9 +167,9 @@ async fn a_client_certificate_is_a_login(server: Server) {
     }
 }
 
-/// The hash is the certificate's own, and where its signature has none, nothing is bound.
+/// Channel binding uses the hash function of the certificate's signature. Ed25519 names none, so it cannot be used.
 async fn a26_a_login_is_bound_to_the_servers_certificate(server: Server) {
-    for (algorithm, is_bound) in
+    for (algorithm, supports_binding) in
         [(&PKCS_ECDSA_P256_SHA256, true), (&PKCS_ECDSA_P384_SHA384, true), (&PKCS_ED25519, false)]
     {
         let certificates = Certificates::signed("ours", HOST, algorithm);
@@ -176,7 +180,7 @@ async fn a26_a_login_is_bound_to_the_servers_certificate(server: Server) {
             connect_both(&format!("{url}&channel_binding={binding}")).await;
         }
         let url = format!("{url}&channel_binding=require");
-        if is_bound {
+        if supports_binding {
             connect_both(&url).await;
         } else {
             for failure in refusals(&url).await {
@@ -196,7 +200,7 @@ async fn encrypting(server: Server, certificates: &Certificates) -> PrivatePostg
     PrivatePostgres::start(server, &ssl).await
 }
 
-/// The database's URL by the name in the certificate.
+/// Returns the relay's URL with the host name that the certificate contains.
 fn named(database: &Database) -> String {
     database.relay_url().replace("127.0.0.1", HOST)
 }

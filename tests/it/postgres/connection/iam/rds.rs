@@ -1,4 +1,5 @@
-//! Stands in for RDS: asks for a cleartext password over TLS, and keeps it.
+//! Mocks an RDS endpoint for the `aws_iam` tests. Like RDS, it requests a cleartext password over TLS. It records that
+//! password, which is the IAM token, and can then forward the connection to a real server.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -13,19 +14,29 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// It ends when this is dropped.
+/// The size of a message's length field. The length includes the field itself.
+const LENGTH_BYTES: usize = 4;
+
+/// The size of the code with which the body of an `Authentication` message begins.
+const AUTH_CODE_BYTES: usize = 4;
+
+/// The code of `AuthenticationCleartextPassword`.
+const AUTH_CLEARTEXT_PASSWORD: u32 = 3;
+
+/// A running mock, which stops listening when it is dropped.
 pub(super) struct Rds {
     pub(super) port: u16,
     logins: Logins,
     task: JoinHandle<()>,
 }
 
-/// The startup message as text, and the password.
+/// The recorded login attempts, each as the text of its startup message and its password.
 type Logins = Arc<Mutex<Vec<(String, String)>>>;
 
 impl Rds {
-    /// Passes sessions on to the server at the port `behind`. Without one, it says that it is starting up.
-    pub(super) async fn start(behind: Option<u16>) -> Self {
+    /// Starts a mock that forwards connections to the PostgreSQL server at `upstream_port`. With `None`, it rejects each login
+    /// as a server that is starting up does, so that the client tries its next host.
+    pub(super) async fn start(upstream_port: Option<u16>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let logins = Logins::default();
@@ -33,13 +44,13 @@ impl Rds {
         let seen = Arc::clone(&logins);
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serve(stream, tls.clone(), behind, Arc::clone(&seen)));
+                tokio::spawn(serve(stream, tls.clone(), upstream_port, Arc::clone(&seen)));
             }
         });
         Self { port, logins, task }
     }
 
-    /// Those since the last call.
+    /// Returns the startup message and password of each login attempt since the previous call.
     pub(super) fn take_logins(&self) -> Vec<(String, String)> {
         std::mem::take(&mut self.logins.lock().unwrap())
     }
@@ -64,54 +75,68 @@ fn acceptor() -> TlsAcceptor {
     Arc::new(config.unwrap()).into()
 }
 
+/// Records one client's login, and then forwards or rejects its connection.
 async fn serve(
     mut client: TcpStream,
     tls: TlsAcceptor,
-    behind: Option<u16>,
+    upstream_port: Option<u16>,
     logins: Logins,
 ) -> io::Result<()> {
+    // Accept the client's `SSLRequest`.
     body(&mut client).await?;
     client.write_all(b"S").await?;
     let mut client = tls.accept(client).await?;
+
     let startup = body(&mut client).await?;
-    client.write_all(&framed(b"R", &3_u32.to_be_bytes())).await?;
+    client.write_all(&framed(b"R", &AUTH_CLEARTEXT_PASSWORD.to_be_bytes())).await?;
     let password = message(&mut client).await?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned();
     logins.lock().unwrap().push((text(&startup), text(&password)));
-    let Some(port) = behind else {
+
+    let Some(port) = upstream_port else {
+        // Send an `ErrorResponse` with the code `cannot_connect_now`.
         client.write_all(&framed(b"E", b"SFATAL\0VFATAL\0C57P03\0Mstarting up\0\0")).await?;
         return client.shutdown().await;
     };
+
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     server.write_all(&framed(b"", &startup)).await?;
     log_in(&mut server).await?;
     copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
 
-/// With the password of the tests' relay roles, up to the server's `AuthenticationOk`.
+/// Authenticates to the real server by SCRAM, with the password that every test's relay role has. The server's
+/// `AuthenticationOk` stays unread, so that it reaches the client.
 async fn log_in(server: &mut TcpStream) -> io::Result<()> {
+    // Skip `AuthenticationSASL`, which lists the mechanisms.
     message(server).await?;
     let mut scram = ScramSha256::new(b"relay", ChannelBinding::unsupported());
     let mut out = BytesMut::new();
     frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut out)?;
     server.write_all(&out.split()).await?;
-    scram.update(&message(server).await?[4..])?;
+
+    let server_first = message(server).await?;
+    scram.update(&server_first[AUTH_CODE_BYTES..])?;
     frontend::sasl_response(scram.message(), &mut out)?;
     server.write_all(&out).await?;
-    scram.finish(&message(server).await?[4..])
+
+    let server_final = message(server).await?;
+    scram.finish(&server_final[AUTH_CODE_BYTES..])
 }
 
+/// Encodes a protocol message. `tag` is its type byte, or empty for a startup message.
 fn framed(tag: &[u8], body: &[u8]) -> Vec<u8> {
-    [tag, &u32::try_from(body.len() + 4).unwrap().to_be_bytes(), body].concat()
+    [tag, &u32::try_from(body.len() + LENGTH_BYTES).unwrap().to_be_bytes(), body].concat()
 }
 
+/// Reads a message that begins with a type byte, and returns its body.
 async fn message(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     stream.read_u8().await?;
     body(stream).await
 }
 
 async fn body(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let mut body = vec![0; stream.read_u32().await? as usize - 4];
+    let mut body = vec![0; stream.read_u32().await? as usize - LENGTH_BYTES];
     stream.read_exact(&mut body).await?;
     Ok(body)
 }

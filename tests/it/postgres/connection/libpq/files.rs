@@ -1,4 +1,4 @@
-//! A home directory with a CA, its certificates and its revocation lists.
+//! Generates the certificates, keys and certificate revocation lists (CRLs) for the tests that compare the relay with psql.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,21 +18,21 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-/// Of every certificate of the CA.
+/// The serial number of every issued certificate, so that one CRL entry revokes them all.
 const SERIAL: u32 = 7;
 
-/// A certificate to issue. OpenSSL writes it, since rcgen knows neither version 1 nor P-521.
+/// Describes a certificate to issue. OpenSSL builds it, because rcgen supports neither X.509 version 1 nor the curve P-521.
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
     pub(super) common_name: &'static str,
-    /// Each as `DNS:name` or `IP:address`.
+    /// The subject alternative names, each as `DNS:name` or `IP:address`.
     pub(super) alternatives: &'static [&'static str],
     pub(super) is_version_1: bool,
     pub(super) is_p521: bool,
     pub(super) is_expired: bool,
-    /// Instead of the common name. OpenSSL takes such a certificate for a self-signed one.
+    /// Whether the subject is that of the CA instead of `common_name`. OpenSSL mistakes such a certificate for self-signed.
     pub(super) has_issuers_subject: bool,
-    /// And a CA, as `openssl req -x509` makes it.
+    /// Whether the certificate is a self-signed CA certificate, as `openssl req -x509` creates it.
     pub(super) is_self_signed: bool,
 }
 
@@ -42,12 +42,14 @@ impl Leaf {
     }
 }
 
+/// A temporary home directory with its own CA.
 pub(super) struct Files {
     home: TempDir,
     authority: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl Files {
+    /// Creates a CA, a client certificate for the role `certified` with its key in four forms, and three CRLs.
     pub(super) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -60,15 +62,17 @@ impl Files {
         let encrypted = key.private_key_to_pem_pkcs8_passphrase(Cipher::aes_256_cbc(), b"hush");
         this.write("encrypted.key", &encrypted.unwrap());
         this.write("client.der", &key.private_key_to_der().unwrap());
+        // Its extension makes this copy of the key world-readable.
         this.copy("client.key", "readable.pem");
 
+        // The last argument is the year in which the CRL expires.
         this.revoke("empty", &[], 2999);
         this.revoke("revoked", &[SERIAL], 2999);
         this.revoke("expired", &[], 2021);
         this
     }
 
-    /// `$` stands for the directory.
+    /// Replaces each `$` in `text` with the path of the home directory.
     pub(super) fn expand(&self, text: &str) -> String {
         text.replace('$', self.home.path().to_str().unwrap())
     }
@@ -81,7 +85,7 @@ impl Files {
         self.write(to, &self.read(from));
     }
 
-    /// Writes `NAME.pem` and `NAME.key`.
+    /// Issues a certificate, writes it to `<name>.pem` and its key to `<name>.key`, and returns the key.
     pub(super) fn issue(&self, name: &str, leaf: &Leaf) -> PKey<Private> {
         let curve = if leaf.is_p521 { Nid::SECP521R1 } else { Nid::X9_62_PRIME256V1 };
         let key = EcKey::generate(&EcGroup::from_curve_name(curve).unwrap()).unwrap();
@@ -92,16 +96,18 @@ impl Files {
             true => self.root().subject_name().to_owned().unwrap(),
             false => subject.build(),
         };
-        let end = if leaf.is_expired { "20210101000000Z" } else { "29990101000000Z" };
+        let not_after = if leaf.is_expired { "20210101000000Z" } else { "29990101000000Z" };
 
         let mut builder = X509::builder().unwrap();
+        // X.509 versions are encoded from zero, so 2 means version 3.
         builder.set_version(if leaf.is_version_1 { 0 } else { 2 }).unwrap();
         let serial = BigNum::from_u32(SERIAL).unwrap().to_asn1_integer().unwrap();
         builder.set_serial_number(&serial).unwrap();
         builder.set_subject_name(&subject).unwrap();
         builder.set_pubkey(&key).unwrap();
         builder.set_not_before(&Asn1Time::from_unix(0).unwrap()).unwrap();
-        builder.set_not_after(&Asn1Time::from_str_x509(end).unwrap()).unwrap();
+        builder.set_not_after(&Asn1Time::from_str_x509(not_after).unwrap()).unwrap();
+
         if !leaf.alternatives.is_empty() {
             let mut names = SubjectAlternativeName::new();
             for name in leaf.alternatives {
@@ -113,6 +119,7 @@ impl Files {
             let names = names.build(&builder.x509v3_context(None, None)).unwrap();
             builder.append_extension(names).unwrap();
         }
+
         if leaf.is_self_signed {
             builder.append_extension(BasicConstraints::new().ca().build().unwrap()).unwrap();
             builder.set_issuer_name(&subject).unwrap();
@@ -122,12 +129,13 @@ impl Files {
             builder.set_issuer_name(self.root().subject_name()).unwrap();
             builder.sign(&signer, MessageDigest::sha256()).unwrap();
         }
+
         self.write(&format!("{name}.pem"), &builder.build().to_pem().unwrap());
         self.write(&format!("{name}.key"), &key.private_key_to_pem_pkcs8().unwrap());
         key
     }
 
-    /// Writes `NAME.crl`, and the directory `NAME` as `openssl rehash` would leave it.
+    /// Writes a CRL that revokes `serials` to `<name>.crl`, and to the directory `<name>` in the layout of `openssl rehash`.
     fn revoke(&self, name: &str, serials: &[u32], until_year: i32) {
         let this_update = date_time_ymd(2020, 1, 1);
         let revoked = |serial: &u32| RevokedCertParams {
@@ -154,6 +162,7 @@ impl Files {
         X509::from_pem(&self.read("ca.pem")).unwrap()
     }
 
+    /// Writes a file. Only `.pem` files are world-readable, because libpq rejects a key that others can read.
     fn write(&self, name: &str, bytes: &[u8]) {
         let path = self.home.path().join(name);
         fs::write(&path, bytes).unwrap();

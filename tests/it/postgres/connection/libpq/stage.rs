@@ -1,4 +1,5 @@
-//! A server with a role for each way to log in, and the three clients that are compared on it.
+//! Provides the fixture that compares three clients: psql, the relay's SQL connection and its replication connection.
+//! Its server has a role for each authentication method. Mismatches are collected, so that one run shows all of them.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -26,11 +27,13 @@ hostnossl all exposed   all password
 host      all plain,encrypted,certified,exposed all reject
 host      all all       all scram-sha-256
 ";
+/// The roles whose passwords are stored for SCRAM. The role `hashed` is created separately, with an MD5 hash.
 const ROLES: [&str; 8] =
     ["anyhow", "plain", "encrypted", "scram", "clear", "certified", "twofold", "exposed"];
 const IS_ENCRYPTED: &str =
     "SELECT ssl::text FROM pg_catalog.pg_stat_ssl WHERE pid = pg_catalog.pg_backend_pid()";
 
+/// The outcome of a connection attempt: it fails, succeeds without TLS, or succeeds with TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Refused,
@@ -40,11 +43,14 @@ pub(super) enum Verdict {
 
 pub(super) struct Stage {
     pub(super) postgres: PrivatePostgres,
+    /// The clients' home directory, with the CA, certificates and keys.
     pub(super) files: Files,
     admin: Sql,
-    /// What the server presents, for messages.
+    /// A description of the server's current certificate, for failure messages.
     leaf: String,
+    /// The number of configuration reloads so far.
     reloads: usize,
+    /// A description of each case in which a client had an unexpected verdict.
     mismatches: Vec<String>,
 }
 
@@ -56,8 +62,15 @@ impl Stage {
         admin.run(&ROLES.map(create).concat()).await;
         admin.run(&format!("SET password_encryption = md5; {}", create("hashed"))).await;
         let files = Files::new();
-        let leaf = String::new();
-        let mut this = Self { postgres, files, admin, leaf, reloads: 0, mismatches: Vec::new() };
+        let certificate_description = String::new();
+        let mut this = Self {
+            postgres,
+            files,
+            admin,
+            leaf: certificate_description,
+            reloads: 0,
+            mismatches: Vec::new(),
+        };
         this.install("pg_hba.conf", RULES.as_bytes());
         this.install("ca.pem", &this.files.read("ca.pem"));
         this.admin.run("ALTER SYSTEM SET ssl_ca_file = 'ca.pem'").await;
@@ -74,18 +87,22 @@ impl Stage {
         self.set("ssl", "on").await;
     }
 
-    /// Returns when new connections get the setting, and the server's files as they are now: the postmaster accepts
-    /// none during the reload that it has passed on to our session.
+    /// Changes a server setting, and waits until new connections use it and the server's current files.
+    ///
+    /// A unique `log_line_prefix` shows when the reload has reached the administrator's SQL session. The postmaster has then
+    /// begun its own reload, and accepts no connection until it has finished.
     pub(super) async fn set(&mut self, name: &str, value: &str) {
         self.reloads += 1;
-        let mark = format!("reload {}", self.reloads);
+        let unique_prefix = format!("reload {}", self.reloads);
         self.admin.run(&format!("ALTER SYSTEM SET {name} = '{value}'")).await;
-        self.admin.set("log_line_prefix", &mark).await;
-        let shown =
-            async || self.admin.value("SHOW log_line_prefix").await.filter(|it| *it == mark);
-        wait_until("the reload", shown).await;
+        self.admin.set("log_line_prefix", &unique_prefix).await;
+        let has_reloaded = async || {
+            self.admin.value("SHOW log_line_prefix").await.filter(|it| *it == unique_prefix)
+        };
+        wait_until("the reload", has_reloaded).await;
     }
 
+    /// Records a mismatch unless all three clients reach `verdict` with these URL parameters.
     pub(super) async fn agree(&mut self, parameters: &str, verdict: Verdict) {
         self.agree_with(&[], parameters, verdict).await;
     }
@@ -99,30 +116,40 @@ impl Stage {
         self.compare(environment, parameters, verdict, verdict).await;
     }
 
-    /// Notes it unless psql comes to `theirs`, and both connections of the relay to `ours`.
+    /// Connects with each client, and records a mismatch unless it reaches its expected verdict. `parameters` is the URL's
+    /// query string. In it and in `environment`, `$` expands to the home directory.
     pub(super) async fn compare(
         &mut self,
         environment: &[(&str, &str)],
         parameters: &str,
-        theirs: Verdict,
-        ours: Verdict,
+        psql_verdict: Verdict,
+        relay_verdict: Verdict,
     ) {
         let port = self.postgres.cluster().port();
         let url = format!("postgres://anyhow:right@localhost:{port}/postgres?{parameters}");
         let url = self.files.expand(&url);
         let variables = environment.iter().chain(&[("HOME", "$")]);
         let variables: Vec<_> =
-            variables.map(|(name, it)| (*name, self.files.expand(it))).collect();
-        let variable = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.clone());
-        let (ordinary, replication) = match Settings::complete(&url, None, &variable) {
-            Ok(settings) => (ordinary(&settings).await, block_in_place(|| replication(&settings))),
-            Err(failure) => (Err(failure.clone()), Err(failure)),
+            variables.map(|(name, value)| (*name, self.files.expand(value))).collect();
+        let look_up_variable = |wanted: &str| {
+            variables.iter().find(|(name, _)| *name == wanted).map(|(_, value)| value.clone())
         };
-        let [ordinary, replication] =
-            [ordinary, replication].map(|it| it.map_err(|it| it.to_string()));
-        let answers = [psql(&url, &variables).await, ordinary, replication];
-        if answers.each_ref().map(verdict) != [theirs, ours, ours] {
-            let expected = format!("{theirs:?} from psql and {ours:?} from the relay");
+
+        let password = None;
+        let (sql_answer, replication_answer) =
+            match Settings::complete(&url, password, &look_up_variable) {
+                Ok(settings) => {
+                    (ordinary(&settings).await, block_in_place(|| replication(&settings)))
+                }
+                Err(failure) => (Err(failure.clone()), Err(failure)),
+            };
+        let sql_answer = sql_answer.map_err(|failure| failure.to_string());
+        let replication_answer = replication_answer.map_err(|failure| failure.to_string());
+        let answers = [psql(&url, &variables).await, sql_answer, replication_answer];
+
+        if answers.each_ref().map(verdict) != [psql_verdict, relay_verdict, relay_verdict] {
+            let expected =
+                format!("{psql_verdict:?} from psql and {relay_verdict:?} from the relay");
             let case = format!("`{parameters}` {environment:?} {}", self.leaf);
             self.mismatches.push(format!("{case}: expected {expected}, got {answers:#?}"));
         }
@@ -132,6 +159,7 @@ impl Stage {
         assert!(self.mismatches.is_empty(), "{}", self.mismatches.join("\n"));
     }
 
+    /// Writes a file to the data directory, readable only by the server's account.
     fn install(&self, name: &str, bytes: &[u8]) {
         let data = self.postgres.data_directory();
         let file = data.join(name);
@@ -142,6 +170,7 @@ impl Stage {
     }
 }
 
+/// Interprets a client's answer, which is the result of `IS_ENCRYPTED_QUERY` or a connection error.
 fn verdict(answer: &Result<String, String>) -> Verdict {
     match answer {
         Ok(is_encrypted) if is_encrypted.trim().parse().unwrap() => Verdict::Encrypted,
@@ -151,6 +180,7 @@ fn verdict(answer: &Result<String, String>) -> Verdict {
 }
 
 async fn psql(url: &str, variables: &[(&str, String)]) -> Result<String, String> {
+    // `-XwAt` skips `.psqlrc`, never prompts for a password, and prints only the value.
     let output = Command::new(Server::Newest.programs().join("psql"))
         .args(["-XwAt", "-c", IS_ENCRYPTED, url])
         .env_clear()
@@ -169,6 +199,9 @@ async fn ordinary(settings: &Settings) -> Result<String, Failure> {
 }
 
 fn replication(settings: &Settings) -> Result<String, Failure> {
-    let mut connection = Connection::connect(settings, "pgoutbox tests", None)?;
-    Ok(connection.query("ask", IS_ENCRYPTED).unwrap().concat().into_iter().flatten().collect())
+    let wal_sender_timeout = None;
+    let mut connection = Connection::connect(settings, "pgoutbox tests", wal_sender_timeout)?;
+    let rows = connection.query("ask", IS_ENCRYPTED).unwrap();
+    // The result has only one value.
+    Ok(rows.concat().into_iter().flatten().collect())
 }
