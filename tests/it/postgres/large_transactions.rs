@@ -1,4 +1,8 @@
-//! `large_transactions: stream`, and a walsender that is too busy to reply.
+//! Tests transactions that exceed `logical_decoding_work_mem`.
+//!
+//! By default, the relay uses pgoutput protocol 1, and the server spills such a transaction to disk. With
+//! `large_transactions: stream`, it uses protocol 2 and discards the streamed changes. If they may include an event, it
+//! *falls back* to protocol 1 and reads the transaction again.
 
 mod busy;
 mod differential;
@@ -8,9 +12,11 @@ use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_un
 on_each_postgres!(an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_again);
 on_postgres!(spill_files_are_shown_with_the_setting_that_avoids_them);
 
+/// Writes enough to a table other than the outbox to make its transaction large.
 const BULK: &str = "INSERT INTO other SELECT generate_series(1, 3000)";
 const FALLBACK: &str = "falling back to pgoutput protocol 1";
 
+/// Starts a server with minimal decoding memory and the table `other`, whose long values are stored uncompressed.
 async fn start(server: Server) -> (PrivatePostgres, Database, Settings) {
     let options = [
         ("logical_decoding_work_mem", "64kB"),
@@ -29,7 +35,7 @@ fn streaming(settings: &Settings) -> Settings {
     settings.clone().with("source.postgres.large_transactions", "stream")
 }
 
-/// Returns once the relay has delivered event 0.
+/// Creates the outbox and starts a relay. Returns once the relay has delivered and confirmed an initial event.
 async fn start_relay(database: &Database, settings: &Settings) -> Relay {
     database.create_outbox().await;
     Relay::init(settings, &database.admin_url());
@@ -40,21 +46,24 @@ async fn start_relay(database: &Database, settings: &Settings) -> Relay {
     relay
 }
 
+/// Repeats a `pgoutbox` command until its output contains `words`, ignoring line wrapping.
 async fn wait_for_output(settings: &Settings, command: &str, words: &str) {
     let output = || String::from_utf8(Relay::command(settings, command, &[]).stdout).unwrap();
     wait_until(words, async || {
-        Vec::from_iter(output().split_whitespace()).join(" ").contains(words).then_some(())
+        let single_line = Vec::from_iter(output().split_whitespace()).join(" ");
+        single_line.contains(words).then_some(())
     })
     .await;
 }
 
 async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_again(server: Server) {
     let (_postgres, database, settings) = start(server).await;
-    // With the server's short timeout, a pause of 4 s would make the relay reconnect.
+    // With the server's timeout of 8 s, a stall of 4 s would make the relay reconnect.
     let settings = settings.with("source.postgres.wal_sender_timeout", "60s");
     let mut relay = start_relay(&database, &streaming(&settings)).await;
     let sql = database.sql();
     for round in 0..2 {
+        // A large transaction without an event causes neither a spill nor a fallback.
         sql.run("SELECT pg_stat_reset_replication_slot(NULL)").await;
         sql.run(&format!("{BULK}; CREATE SCHEMA unrelated{round}; {BULK}")).await;
         database.wait_confirmed(database.wal_end().await).await;
@@ -63,6 +72,7 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
         assert_eq!(sql.value(has_streamed).await.unwrap(), "t");
         assert_eq!(relay.log().matches(FALLBACK).count(), round);
 
+        // A large transaction with an event causes a fallback, which ends once the slot has passed it.
         database.insert("order", "a", 1).await;
         sql.run(&format!("BEGIN; {BULK}")).await;
         database.insert("order", "a", 2).await;
@@ -75,6 +85,7 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
         })
         .await;
     }
+
     wait_for_output(
         &settings,
         "status",
@@ -84,6 +95,7 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
     assert_eq!(relay.metric("pgoutbox_protocol_fallbacks_total", &[]).await, Some(2.0));
     assert_eq!(relay.status().await.unwrap()["reconnects"], 0);
     assert!(relay.terminate().await.success());
+    // The initial event and the two of each round were each printed once.
     assert_eq!(relay.printed().len(), 5);
 }
 
@@ -95,7 +107,9 @@ async fn spill_files_are_shown_with_the_setting_that_avoids_them(server: Server)
     job.run(&format!("BEGIN; {BULK}")).await;
     database.insert("order", "a", 1).await;
     relay
-        .wait_status("the files", |it| it["monitor"]["spill_file_bytes"].as_u64() > Some(200_000))
+        .wait_status("the files", |status| {
+            status["monitor"]["spill_file_bytes"].as_u64().is_some_and(|bytes| bytes > 200_000)
+        })
         .await;
     wait_for_output(&settings, "status", "KiB on the server's disk").await;
     for command in ["status", "check"] {

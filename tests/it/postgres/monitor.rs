@@ -1,4 +1,7 @@
-//! The slot's monitor: what it shows to whom, and whether its warnings come in time and true.
+//! Tests the slot monitor: its metrics, the privileges that they need, and whether its warnings are timely and accurate.
+//!
+//! The monitor samples the slot periodically, and `/status` shows its latest *report* under the key `monitor`.
+//! This file holds what the submodules share.
 
 mod figures;
 mod danger;
@@ -11,26 +14,30 @@ use serde_json::Value;
 
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
-/// A look is soon followed by the next.
+/// A short value for `monitor.interval`, so that tests do not wait long for the next sample.
 const INTERVAL: &str = "200ms";
 
-/// The report that `/status` shows, once there is one of which `is_it` holds.
-async fn wait_report(relay: &Relay, what: &str, mut is_it: impl FnMut(&Value) -> bool) -> Value {
-    wait_until(what, async || {
+/// Waits for a report that satisfies `condition`, and returns it. `description` appears in the timeout message.
+async fn wait_report(
+    relay: &Relay,
+    description: &str,
+    mut condition: impl FnMut(&Value) -> bool,
+) -> Value {
+    wait_until(description, async || {
         let report = relay.status().await?["monitor"].take();
-        (report["looked_at"].is_string() && is_it(&report)).then_some(report)
+        let has_sample = report["looked_at"].is_string();
+        (has_sample && condition(&report)).then_some(report)
     })
     .await
 }
 
-/// A line of a report's list that holds all of the words.
+/// Returns whether an entry of `report[list]`, such as one of its `warnings`, contains all of `words`.
 fn has_line(report: &Value, list: &str, words: &[&str]) -> bool {
     let lines = report[list].as_array().unwrap().iter().map(|line| line.as_str().unwrap());
     lines.into_iter().any(|line| words.iter().all(|word| line.contains(word)))
 }
 
-/// A private server with an outbox, its slot, and a relay whose broker nobody has started: nothing is
-/// ever read, and the slot stands still.
+/// A private server and a relay whose broker is unreachable. The relay never reads its slot, which therefore never advances.
 struct Stuck {
     relay: Relay,
     database: Database,
@@ -38,8 +45,12 @@ struct Stuck {
 }
 
 impl Stuck {
-    async fn start(server: Server, settings: &[(&str, &str)], interval: &str) -> Self {
-        let postgres = PrivatePostgres::start(server, settings).await;
+    async fn start(
+        server: Server,
+        server_settings: &[(&str, &str)],
+        sample_interval: &str,
+    ) -> Self {
+        let postgres = PrivatePostgres::start(server, server_settings).await;
         let database = Database::create_on(&postgres.cluster(), "monitor").await;
         database.create_outbox().await;
         let name = database.name();
@@ -48,25 +59,24 @@ impl Stuck {
             .run(&format!("GRANT pg_monitor TO {name}; CREATE TABLE other (x text)"))
             .await;
         let settings = Settings::stdout(&database)
-            .with("monitor", serde_json::json!({"interval": interval}))
+            .with("monitor", serde_json::json!({"interval": sample_interval}))
             .with("sinks", serde_json::json!({"events": {"kafka": {"brokers": ["127.0.0.1:1"]}}}));
         Relay::init(&settings, &database.admin_url());
         Self { relay: Relay::start(&settings), database, postgres }
     }
 
-    /// Commits about this much WAL that is none of the outbox's.
+    /// Commits about `bytes` of WAL that contains no event.
     async fn write(&self, bytes: usize) {
         let emit = format!("SELECT pg_logical_emit_message(true, 'it', repeat('x', {bytes}))");
         self.database.sql().run(&emit).await;
     }
 
-    async fn report(&self, what: &str, is_it: impl FnMut(&Value) -> bool) -> Value {
-        wait_report(&self.relay, what, is_it).await
+    async fn report(&self, description: &str, condition: impl FnMut(&Value) -> bool) -> Value {
+        wait_report(&self.relay, description, condition).await
     }
 }
 
-/// For a slot that stands still while somebody writes elsewhere.
 const MIB: usize = 1 << 20;
 
-/// Between two commits of a steady writer.
+/// The interval between the commits of the writer in the forecast tests.
 const PACE: Duration = Duration::from_millis(100);

@@ -1,71 +1,79 @@
-//! The ways of docs/moving.md, as they are typed there: nothing is missing, and nothing comes twice.
+//! Follows the procedures in docs/moving.md for moving to another server, and checks that no event is lost or duplicated.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};
 
-/// Before 17 an upgrade keeps no slots.
+/// `pg_upgrade` discards the slots of a server before PostgreSQL 17, so the relay is dropped and initialized again.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_server_is_upgraded() {
     let old = PrivatePostgres::start(Server::Oldest, &[]).await;
-    let mut scene = Scene::new(Database::create_on(&old.cluster(), "major").await).await;
-    scene.sends_three_and_goes().await;
-    scene.database.disconnect().await;
+    let mut fixture = Scene::new(Database::create_on(&old.cluster(), "major").await).await;
+    fixture.sends_three_and_goes().await;
+    fixture.database.disconnect().await;
     let new = old.upgrade(Server::Newest).await;
 
-    let name = scene.database.name();
+    let name = fixture.database.name();
     let cluster = new.cluster();
-    let url = scene.database.relay_url_at(cluster.port());
-    scene.settings = scene.settings.with("source.postgres.url", url);
-    Relay::init(&scene.settings, &cluster.url(name));
-    let _relay = Relay::streaming(&scene.settings).await;
+    let url = fixture.database.relay_url_at(cluster.port());
+    fixture.settings = fixture.settings.with("source.postgres.url", url);
+    Relay::init(&fixture.settings, &cluster.url(name));
+    let _relay = Relay::streaming(&fixture.settings).await;
     insert_on(&cluster.connect(name).await, 4..=6).await;
-    scene.reads_each_once(6);
+    fixture.reads_each_once(6);
 }
 
-/// All tables are copied, those of the relay too.
+/// The subscription copies all tables, including the relay's own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_moves_by_a_subscription() {
     let old = PrivatePostgres::start(Server::Oldest, &[]).await;
     let new = PrivatePostgres::start(Server::Newest, &[]).await;
-    let scene = Scene::new(Database::create_on(&old.cluster(), "from").await).await;
+    let fixture = Scene::new(Database::create_on(&old.cluster(), "from").await).await;
     let target = Database::create_on(&new.cluster(), "to").await;
-    let from = scene.database.admin_url();
-    let to = target.admin_url();
-    let writer = "ALTER TABLE outbox ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
-    scene.database.sql().run(writer).await;
+    let source_url = fixture.database.admin_url();
+    let target_url = target.admin_url();
+    let add_xid_column =
+        "ALTER TABLE outbox ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
+    fixture.database.sql().run(add_xid_column).await;
+
     let schema = tempfile::NamedTempFile::new().unwrap();
     let only_schema = ["--schema-only", "--no-owner", "--no-privileges", "--no-publications", "-f"];
-    run_to_end(postgres_client("pg_dump").args(only_schema).arg(schema.path()).arg(&from));
-    run_to_end(postgres_client("psql").args(["-X", "-q", "-d", &to, "-f"]).arg(schema.path()));
-    scene.database.sql().run("CREATE PUBLICATION move FOR ALL TABLES").await;
-    let subscribe = format!("CREATE SUBSCRIPTION move CONNECTION '{from}' PUBLICATION move");
+    run_to_end(postgres_client("pg_dump").args(only_schema).arg(schema.path()).arg(&source_url));
+    run_to_end(
+        postgres_client("psql").args(["-X", "-q", "-d", &target_url, "-f"]).arg(schema.path()),
+    );
+    fixture.database.sql().run("CREATE PUBLICATION move FOR ALL TABLES").await;
+    let subscribe = format!("CREATE SUBSCRIPTION move CONNECTION '{source_url}' PUBLICATION move");
     target.sql().run(&subscribe).await;
 
-    scene.sends_three_and_goes().await;
-    // An old server has used many more.
-    scene.database.sql().run("UPDATE outbox SET xid = '1000000'").await;
-    let is_even = "SELECT confirmed_flush_lsn >= pg_current_wal_lsn()
+    fixture.sends_three_and_goes().await;
+    // Simulate a long-used source server, whose transaction IDs are far ahead of the target's.
+    fixture.database.sql().run("UPDATE outbox SET xid = '1000000'").await;
+    let has_caught_up = "SELECT confirmed_flush_lsn >= pg_current_wal_lsn()
                    FROM pg_replication_slots WHERE slot_name = 'move'";
-    scene.wait_for(is_even).await;
+    fixture.wait_for(has_caught_up).await;
+
+    // Cut over: adapt the transaction IDs and the sequence to the target, and set up the relay there.
     let sql = target.sql();
     sql.run("UPDATE outbox SET xid = pg_current_xact_id()").await;
     sql.value("SELECT setval(pg_get_serial_sequence('outbox', 'seq'), max(seq)) FROM outbox").await;
     sql.run("DROP SUBSCRIPTION move").await;
-    let settings = Settings::new(&target, &scene.topics);
-    Relay::init(&settings, &to);
-    // Should the new slot ever be lost, copied rows count as sent.
-    let unsent = "SELECT count(*) FROM outbox, pgoutbox.relay
+    let settings = Settings::new(&target, &fixture.topics);
+    Relay::init(&settings, &target_url);
+
+    // The copied rows must be visible in `published_to`, the snapshot that records the relay's progress. Otherwise, a
+    // backfill after the loss of the new slot would deliver them again.
+    let count_unprocessed = "SELECT count(*) FROM outbox, pgoutbox.relay
                   WHERE NOT pg_visible_in_snapshot(xid, published_to)";
-    assert_eq!(sql.value(unsent).await.as_deref(), Some("0"));
+    assert_eq!(sql.value(count_unprocessed).await.as_deref(), Some("0"));
     let _relay = Relay::streaming(&settings).await;
     insert_on(sql, 4..=6).await;
-    scene.reads_each_once(6);
+    fixture.reads_each_once(6);
     let order = "SELECT string_agg(payload->>'n', ' ' ORDER BY seq) FROM outbox";
     assert_eq!(sql.value(order).await.as_deref(), Some("1 2 3 4 5 6"));
 }
 
 impl Scene {
-    /// The relay sends what there is, says that it is drained, and leaves nothing behind.
+    /// Delivers events 1 to 3, waits until the relay has caught up, and removes it with `pgoutbox drop`.
     async fn sends_three_and_goes(&self) {
         let mut relay = Relay::streaming(&self.settings).await;
         self.insert(1..=3).await;

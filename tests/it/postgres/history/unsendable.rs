@@ -1,4 +1,7 @@
-//! Rows that the server itself cannot send.
+//! Tests rows that PostgreSQL cannot send to the relay, which must halt and print a fix that skips them.
+//!
+//! A WIN1252 database accepts the byte `chr(129)`, which has no equivalent in the relay's client encoding, UTF-8.
+//! Reading it fails with SQLSTATE 22P05 (`untranslatable_character`). The option `--without <id>` skips such a row.
 
 use super::{Scene, payload};
 use crate::support::{Database, Reader, Relay, Server, first_texts, wait_until};
@@ -8,78 +11,82 @@ on_postgres!(
     a_recovery_names_such_a_row_too,
 );
 
-/// WIN1252 takes a byte that UTF-8 has no character for, and every client reads UTF-8.
 async fn a_row_that_the_server_cannot_send_halts_and_is_passed_as_printed(server: Server) {
     let encoding = "ENCODING 'WIN1252' LC_COLLATE 'C' LC_CTYPE 'C'";
-    let scene = Scene::new(Database::create_with(server, "byte", encoding).await).await;
-    let relay = Relay::streaming(&scene.settings).await;
-    scene.insert(1..=2).await;
-    scene.reads(2);
-    let sql = scene.database.sql();
+    let fixture = Scene::new(Database::create_with(server, "byte", encoding).await).await;
+    let relay = Relay::streaming(&fixture.settings).await;
+    fixture.insert(1..=2).await;
+    fixture.reads(2);
+
+    // The first untranslatable row is between two valid rows of its transaction.
+    let sql = fixture.database.sql();
     sql.run(
         r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
            SELECT 'order', 'a', 'happened', payload::jsonb
            FROM unnest(ARRAY['{"n": 3}', '{"n": "' || chr(129) || '"}', '{"n": 4}']) AS payload"#,
     )
     .await;
-    // One more, in a transaction of its own.
+    // The second one has its own transaction.
     sql.run(
         r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
            VALUES ('order', 'a', 'happened', ('{"n": "' || chr(129) || '"}')::jsonb)"#,
     )
     .await;
-    let bad = "SELECT id FROM outbox WHERE payload->>'n' = chr(129) ORDER BY seq";
-    let bad = [bad.to_owned(), format!("{bad} OFFSET 1")];
-    let bad = [sql.value(&bad[0]).await.unwrap(), sql.value(&bad[1]).await.unwrap()];
-    scene.insert(5..=5).await;
+    let first_id_query = "SELECT id FROM outbox WHERE payload->>'n' = chr(129) ORDER BY seq";
+    let second_id_query = format!("{first_id_query} OFFSET 1");
+    let bad_ids =
+        [sql.value(first_id_query).await.unwrap(), sql.value(&second_id_query).await.unwrap()];
+    fixture.insert(5..=5).await;
 
-    let halted = async |bad: &str| {
-        let event = format!("event `{bad}` of `public.outbox`");
+    // This closure waits until the relay halts at the given event, and returns the fix.
+    let wait_for_halt_at = async |event_id: &str| {
+        let event = format!("event `{event_id}` of `public.outbox`");
         wait_until(&format!("a halt at {event}"), async || {
             let status = relay.status().await?;
             let reason = status["reason"].as_str()?;
-            let is_told = reason.contains("committed at") && reason.contains("(22P05)");
-            (reason.starts_with(&event) && is_told).then_some(status["fix"].clone())
+            let names_cause = reason.contains("committed at") && reason.contains("(22P05)");
+            (reason.starts_with(&event) && names_cause).then_some(status["fix"].clone())
         })
         .await
     };
-    let fix = halted(&bad[0]).await;
-    // It looks again, and does not read again, which would send the transaction's first event each time.
+    let fix = wait_for_halt_at(&bad_ids[0]).await;
+    // The halted relay checks again without restarting replication, which would redeliver event 3 each time.
     wait_until("a second look", async || {
         (relay.log().matches("\"message\":\"halted\"").count() >= 2).then_some(())
     })
     .await;
     assert_eq!(relay.log().matches("replication started").count(), 1);
 
-    // It names both, and the relay goes on without them.
+    // The fix names both rows, and the relay then continues without them.
     let fix = fix.as_str().unwrap();
-    assert!(bad.iter().all(|id| fix.contains(&format!(" --without {id}"))), "{fix}");
-    scene.follow(fix).await;
-    scene.insert(6..=6).await;
-    let mut reader = Reader::new(&scene.topics);
+    assert!(bad_ids.iter().all(|id| fix.contains(&format!(" --without {id}"))), "{fix}");
+    fixture.follow(fix).await;
+    fixture.insert(6..=6).await;
+    let mut reader = Reader::new(&fixture.topics);
     reader.read_until("all others", |all| first_texts(all).len() == 6);
     assert_eq!(first_texts(reader.read_to_end()), (1..=6).map(payload).collect::<Vec<_>>());
 }
 
-/// It is met while the table is read in place of a slot that is gone.
+/// The relay encounters the row in the backfill that follows the loss of its slot.
 async fn a_recovery_names_such_a_row_too(server: Server) {
     let encoding = "ENCODING 'WIN1252' LC_COLLATE 'C' LC_CTYPE 'C'";
-    let scene = Scene::new(Database::create_with(server, "bytes", encoding).await).await;
-    scene.insert(1..=2).await;
-    let sql = scene.database.sql();
+    let fixture = Scene::new(Database::create_with(server, "bytes", encoding).await).await;
+    fixture.insert(1..=2).await;
+    let sql = fixture.database.sql();
     sql.run(
         r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
            VALUES ('order', 'a', 'happened', ('{"n": "' || chr(129) || '"}')::jsonb)"#,
     )
     .await;
+
     sql.value("SELECT pg_drop_replication_slot(current_database())").await;
-    scene.follow("`pgoutbox recover`").await;
-    let mut relay = Relay::start(&scene.settings);
-    let is_told = |status: &serde_json::Value| {
+    fixture.follow("`pgoutbox recover`").await;
+    let mut relay = Relay::start(&fixture.settings);
+    let has_halted_with_fix = |status: &serde_json::Value| {
         status["state"] == "halted" && status["fix"].as_str().unwrap().contains(" --without ")
     };
-    let status = relay.wait_status("the event to be named", is_told).await;
-    scene.follow(status["fix"].as_str().unwrap()).await;
-    scene.insert(3..=3).await;
-    scene.reads(3);
+    let status = relay.wait_status("the event to be named", has_halted_with_fix).await;
+    fixture.follow(status["fix"].as_str().unwrap()).await;
+    fixture.insert(3..=3).await;
+    fixture.reads(3);
 }

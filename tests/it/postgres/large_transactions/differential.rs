@@ -1,4 +1,14 @@
-//! Relays with and without the setting read the same WAL, and must send the same records.
+//! Tests that `large_transactions: stream` does not change the delivered records. With that setting, a relay uses pgoutput
+//! protocol 2, and *falls back* to protocol 1 for a large transaction that may contain an event.
+//!
+//! Four relays read the same WAL, and each round runs one sequence of statements:
+//!
+//! | Relay | Behavior |
+//! |---|---|
+//! | `spill` | Always uses protocol 1, and is the reference |
+//! | `live` | Streams the transactions while they run |
+//! | `behind` | Streams them only afterwards, because its walsender is frozen during the sequence |
+//! | `killed` | Streams, and is killed and restarted during each sequence |
 
 use std::collections::HashSet;
 use std::process::Command;
@@ -13,7 +23,10 @@ use crate::support::{Database, Relay, Server, Settings, Sql, sized, wait_until};
 
 on_each_postgres!(both_protocols_give_the_same_records);
 
-/// Statements of two connections, of which the second is marked with `>`. `#` is the number of the round.
+/// Sequences that combine large transactions with savepoints, concurrent DDL, replication origins and two-phase commit.
+///
+/// Each statement is SQL or one of the `ABBREVIATIONS`. The prefix `>` runs it on a second connection, and `#` is replaced
+/// by the round's number. The tables `new#` and `part#` are created before each round.
 const SEQUENCES: [&str; 9] = [
     "BEGIN; SAVEPOINT a; EVENT; TOAST; ROLLBACK TO a; COMMIT",
     "BEGIN; BULK; SAVEPOINT a; MESSAGE; BULK; ROLLBACK TO a; COMMIT",
@@ -26,6 +39,7 @@ const SEQUENCES: [&str; 9] = [
     "BEGIN; BULK; >EVENT; BULK; PREPARE TRANSACTION 'a'; >EVENT; COMMIT PREPARED 'a'",
 ];
 
+/// The abbreviations that a sequence may use, and their SQL.
 const WORDS: [(&str, &str); 10] = [
     ("BULK", BULK),
     ("WRITE", "INSERT INTO other VALUES (1)"),
@@ -46,23 +60,25 @@ const WORDS: [(&str, &str); 10] = [
     ("IN_TENANT", "INSERT INTO tenant# DEFAULT VALUES"),
 ];
 
-/// Without an order column, no backfill can make up for a row that the stream omits.
+/// Creates an outbox without a column that orders its rows, so that no backfill can hide a row that the stream omits.
 const SCHEMA: &str = "
     CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregate_type text DEFAULT 'order', aggregate_id text DEFAULT 'a',
                          type text DEFAULT 'happened', payload jsonb DEFAULT '1', part int) PARTITION BY LIST (part);
     CREATE TABLE first PARTITION OF outbox FOR VALUES IN (-1);
     SELECT pg_replication_origin_create('peer')";
 
-/// A relay, and what its earlier processes have sent.
+/// One of the compared relays, with the results of its killed processes.
 struct Subject {
     settings: Settings,
     relay: Relay,
+    /// The records that the killed processes printed.
     sent: Vec<Value>,
+    /// How often the killed processes fell back to protocol 1.
     fallbacks: usize,
 }
 
 impl Subject {
-    /// A new process starts with protocol 2.
+    /// Kills the process, saves its results, and starts a new one, which begins with protocol 2 again if it streams.
     fn kill_and_restart(&mut self) {
         self.relay.kill();
         self.fallbacks += self.relay.whole_log().matches(FALLBACK).count();
@@ -70,13 +86,13 @@ impl Subject {
         self.relay = Relay::start(&self.settings);
     }
 
-    /// The first deliveries up to the event `last`.
-    async fn records(&self, last: &str) -> Vec<Value> {
+    /// Waits for the event with the ID `last_id`, and returns the records of all processes, without duplicates.
+    async fn records(&self, last_id: &str) -> Vec<Value> {
         wait_until("the last event", async || {
             let mut seen = HashSet::new();
             let mut all = [self.sent.clone(), self.relay.printed()].concat();
             all.retain(|it| seen.insert(it.to_string()));
-            all.last().is_some_and(|it| it["id"] == last).then_some(all)
+            all.last().is_some_and(|it| it["id"] == last_id).then_some(all)
         })
         .await
     }
@@ -92,7 +108,7 @@ async fn both_protocols_give_the_same_records(server: Server) {
         .with("source.postgres.tables", json!(["public.outbox", "public.tenant*"]))
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with("source.postgres.origin", if has_origins { "none" } else { "any" });
-    let mut subjects = ["spill", "live", "behind", "killed"].map(|name| {
+    let mut relays = ["spill", "live", "behind", "killed"].map(|name| {
         let settings = if name == "spill" { settings.clone() } else { streaming(&settings) };
         let settings = settings
             .with("name", name)
@@ -102,22 +118,27 @@ async fn both_protocols_give_the_same_records(server: Server) {
         Relay::init(&settings, &database.admin_url());
         Subject { relay: Relay::start(&settings), settings, sent: Vec::new(), fallbacks: 0 }
     });
+
     let seeded = (0..sized(4, 100)).map(random_sequence);
     for (round, sequence) in SEQUENCES.map(str::to_owned).into_iter().chain(seeded).enumerate() {
-        play(&database, &mut subjects, round, &sequence).await;
+        play(&database, &mut relays, round, &sequence).await;
     }
-    assert!(subjects[1..].iter().all(|it| it.fallbacks >= 5));
+    // The comparison is meaningful only if each streaming relay has fallen back several times.
+    let [_reference, streaming_relays @ ..] = &relays;
+    assert!(streaming_relays.iter().all(|relay| relay.fallbacks >= 5));
 }
 
-async fn play(database: &Database, subjects: &mut [Subject; 4], round: usize, sequence: &str) {
+/// Runs one sequence, and asserts that all relays deliver the same records.
+async fn play(database: &Database, relays: &mut [Subject; 4], round: usize, sequence: &str) {
     let sql = database.sql();
     let second = database.connect().await;
     sql.run(&format!(
         "CREATE TABLE new{round} (n int); CREATE TABLE part{round} (LIKE outbox INCLUDING DEFAULTS)"
     ))
     .await;
-    compare(sql, subjects, "a restart").await;
-    // Decoding after a rollback takes other paths in the server than decoding before it.
+    compare(sql, relays, "a restart").await;
+
+    // Freeze the walsender of `behind`, because the server decodes a change differently once it has been rolled back.
     let walsender = sql
         .value("SELECT active_pid FROM pg_replication_slots WHERE slot_name = 'behind'")
         .await
@@ -126,36 +147,47 @@ async fn play(database: &Database, subjects: &mut [Subject; 4], round: usize, se
     signal("-STOP");
     let statements = Vec::from_iter(sequence.split("; "));
     for (index, statement) in statements.iter().enumerate() {
-        let (connection, word) =
-            statement.strip_prefix('>').map_or((sql, *statement), |it| (&second, it));
-        let text = WORDS.iter().find(|it| it.0 == word).map_or(word, |it| it.1);
+        let (connection, word) = match statement.strip_prefix('>') {
+            Some(rest) => (&second, rest),
+            None => (sql, *statement),
+        };
+        let abbreviation = WORDS.iter().find(|(name, _)| *name == word);
+        let text = abbreviation.map_or(word, |(_, expansion)| *expansion);
         connection.run(&text.replace('#', &round.to_string())).await;
         if index == round % statements.len() {
-            subjects[3].kill_and_restart();
+            let [.., killed] = &mut *relays;
+            killed.kill_and_restart();
         }
     }
     signal("-CONT");
-    compare(sql, subjects, sequence).await;
+
+    compare(sql, relays, sequence).await;
+
+    // Wait until every slot is within one byte of the end of the WAL. Then restart the relays that have fallen back, so
+    // that they begin the next round with protocol 2.
     let confirmed = format!(
         "SELECT 1 FROM pg_replication_slots HAVING min(confirmed_flush_lsn) + 1 >= '{}'",
         database.wal_end().await
     );
     wait_until("the confirmations", async || sql.value(&confirmed).await).await;
-    subjects
-        .iter_mut()
-        .filter(|it| it.relay.log().contains(FALLBACK))
-        .for_each(Subject::kill_and_restart);
-}
-
-async fn compare(sql: &Sql, subjects: &[Subject], after: &str) {
-    let last = sql.value("INSERT INTO outbox (part) VALUES (-1) RETURNING id").await.unwrap();
-    let expected = subjects[0].records(&last).await;
-    for (index, subject) in subjects.iter().enumerate() {
-        assert_eq!(subject.records(&last).await, expected, "relay {index} after {after}");
+    for compared in relays {
+        if compared.relay.log().contains(FALLBACK) {
+            compared.kill_and_restart();
+        }
     }
 }
 
-/// Two interleaved transactions.
+/// Inserts an end marker, and asserts that up to it every relay has the records of the first, which is the reference.
+/// `after` describes the preceding step, for the failure message.
+async fn compare(sql: &Sql, relays: &[Subject], after: &str) {
+    let last_id = sql.value("INSERT INTO outbox (part) VALUES (-1) RETURNING id").await.unwrap();
+    let expected = relays[0].records(&last_id).await;
+    for (index, relay) in relays.iter().enumerate() {
+        assert_eq!(relay.records(&last_id).await, expected, "relay {index} after {after}");
+    }
+}
+
+/// Returns two randomly interleaved transactions, in the notation of `SEQUENCES`.
 fn random_sequence(seed: u64) -> String {
     let mut rng = SmallRng::seed_from_u64(seed);
     let steps = [
@@ -173,10 +205,10 @@ fn random_sequence(seed: u64) -> String {
     for step in 0..rng.random_range(4..12) {
         let connection = if rng.random() { ">" } else { "" };
         let ddl = format!("CREATE TABLE ddl#_{step} AS SELECT 1");
-        sequence += &format!(
-            "; {connection}{}",
-            steps.get(rng.random_range(0..=steps.len())).unwrap_or(&&*ddl)
-        );
+        // The index just past the end of `steps` selects the DDL statement.
+        let choice = rng.random_range(0..=steps.len());
+        let statement = steps.get(choice).copied().unwrap_or(ddl.as_str());
+        sequence += &format!("; {connection}{statement}");
     }
     let ends = [
         ">COMMIT; COMMIT",

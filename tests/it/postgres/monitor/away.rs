@@ -1,4 +1,6 @@
-//! A server that is away for a while, or refuses new connections.
+//! Tests the slot monitor while the server is down or refuses new connections.
+//!
+//! In the monitor's report, `looked_at` is the time of the last successful sample, and `failure` is the latest error.
 
 use serde_json::json;
 
@@ -10,36 +12,36 @@ on_postgres!(
     the_slot_is_sampled_while_logins_are_refused
 );
 
-/// The last figures stay, with their time and why there are no newer ones; nothing is tried without a
-/// pause.
+/// During the outage, the report keeps the last sample and its time, and says why there is no newer one.
 async fn a_server_that_is_away_is_told_and_looked_at_again(server: Server) {
-    let mut scene = Stuck::start(server, &[], INTERVAL).await;
-    let before = scene.report("a look", |_| true).await;
+    let mut fixture = Stuck::start(server, &[], INTERVAL).await;
+    let before = fixture.report("a look", |_| true).await;
     assert_eq!(before["failure"], json!(null));
-    assert!(scene.postgres.stop("immediate").done);
+    assert!(fixture.postgres.stop("immediate").done);
 
-    let away = scene.report("a failure", |report| report["failure"].is_string()).await;
-    assert_eq!(away["slot"]["name"], before["slot"]["name"]);
-    assert_eq!(scene.relay.metric("pgoutbox_monitor_up", &[]).await, Some(0.0));
-    // The last figures may say that there is no lag.
-    for lag in ["confirmed_lag_bytes", "lag_seconds", "retained_wal_bytes"] {
+    let during_outage = fixture.report("a failure", |report| report["failure"].is_string()).await;
+    assert_eq!(during_outage["slot"]["name"], before["slot"]["name"]);
+    assert_eq!(fixture.relay.metric("pgoutbox_monitor_up", &[]).await, Some(0.0));
+    // The lag metrics must disappear, because their outdated values could suggest that there is no lag.
+    for name in ["confirmed_lag_bytes", "lag_seconds", "retained_wal_bytes"] {
         wait_until("no figure that nobody knows", async || {
-            let lag = scene.relay.metric(&format!("pgoutbox_slot_{lag}"), &[]).await;
-            lag.is_none().then_some(())
+            let value = fixture.relay.metric(&format!("pgoutbox_slot_{name}"), &[]).await;
+            value.is_none().then_some(())
         })
         .await;
     }
-    scene.relay.wait_for_log(&["\"level\":\"WARN\"", "slot monitoring failed"]).await;
+    fixture.relay.wait_for_log(&["\"level\":\"WARN\"", "slot monitoring failed"]).await;
 
-    scene.postgres.start_again().await;
-    let again = wait_report(&scene.relay, "a look at the server that is back", |report| {
+    fixture.postgres.start_again().await;
+    let after_outage = wait_report(&fixture.relay, "a look at the server that is back", |report| {
         report["failure"].is_null()
     })
     .await;
-    assert!(again["looked_at"].as_str() > away["looked_at"].as_str());
-    assert_eq!(scene.relay.metric("pgoutbox_monitor_up", &[]).await, Some(1.0));
-    let told = scene.relay.log().matches("slot monitoring").count();
-    assert_eq!(told, 1, "once for one outage");
+    // RFC 3339 timestamps sort chronologically as strings.
+    assert!(after_outage["looked_at"].as_str() > during_outage["looked_at"].as_str());
+    assert_eq!(fixture.relay.metric("pgoutbox_monitor_up", &[]).await, Some(1.0));
+    let warning_count = fixture.relay.log().matches("slot monitoring").count();
+    assert_eq!(warning_count, 1, "once for one outage");
 }
 
 /// The monitor keeps its connection if it cannot get a new one, and renews it once it can.
@@ -57,6 +59,7 @@ async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     let sql = database.sql();
     let role = database.name();
     sql.run(&format!("ALTER ROLE {role} CONNECTION LIMIT 0")).await;
+    // A query on a connection that is older than the renewal interval shows that the monitor has kept it.
     let overdue_connection = "SELECT max(pid) FROM pg_stat_activity
         WHERE datname = current_database() AND application_name LIKE '% monitor'
           AND query_start > backend_start + interval '4 s'";
@@ -74,6 +77,7 @@ async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     })
     .await;
 
+    // Once logins are allowed again, the monitor replaces that connection.
     sql.run(&format!("ALTER ROLE {role} CONNECTION LIMIT -1")).await;
     let kept_connection = format!("SELECT max(pid) FROM pg_stat_activity WHERE pid = {kept_pid}");
     wait_until("the renewal", async || sql.value(&kept_connection).await.is_none().then_some(()))

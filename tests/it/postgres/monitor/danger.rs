@@ -1,4 +1,5 @@
-//! A slot on its way to being lost (A02), and a walsender that commits wait for.
+//! Tests the monitor's warnings about a slot that is about to be invalidated, and about a relay that has become a
+//! synchronous standby, so that the application's commits wait for it.
 
 use super::{INTERVAL, MIB, Stuck, has_line, wait_report};
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings};
@@ -11,32 +12,37 @@ on_postgres!(
 const LIMIT: [(&str, &str); 1] = [("max_slot_wal_keep_size", "64MB")];
 
 async fn a02_a_slot_on_its_way_to_being_lost_is_told_before(server: Server) {
-    let mut scene = Stuck::start(server, &LIMIT, INTERVAL).await;
-    let room = |report: &serde_json::Value| report["slot"]["safe_wal_size"].as_i64();
-    let first = scene.report("a limit", |report| room(report).is_some()).await;
+    let mut fixture = Stuck::start(server, &LIMIT, INTERVAL).await;
+    let safe_wal_size = |report: &serde_json::Value| report["slot"]["safe_wal_size"].as_i64();
+    let first = fixture.report("a limit", |report| safe_wal_size(report).is_some()).await;
     assert_eq!(first["max_slot_wal_keep_size"], 64 * MIB);
     assert_eq!(first["slot"]["wal_status"], "reserved");
     assert!(!has_line(&first, "warnings", &["wal_status"]), "{first}");
     assert!(!has_line(&first, "warnings", &["max_slot_wal_keep_size"]), "{first}");
 
-    scene.write(40 * MIB).await;
-    let left = room(&first).unwrap() - 40 * MIB as i64;
-    let less = scene.report("less room", |report| room(report).unwrap() <= left).await;
-    assert_eq!(less["slot"]["wal_status"], "reserved");
-    assert!(less["slot"]["retained_wal_bytes"].as_u64().unwrap() >= 40 * MIB as u64);
+    fixture.write(40 * MIB).await;
+    let max_remaining = safe_wal_size(&first).unwrap() - 40 * MIB as i64;
+    let within_limit =
+        fixture.report("less room", |report| safe_wal_size(report).unwrap() <= max_remaining).await;
+    assert_eq!(within_limit["slot"]["wal_status"], "reserved");
+    assert!(within_limit["slot"]["retained_wal_bytes"].as_u64().unwrap() >= 40 * MIB as u64);
 
-    scene.write(40 * MIB).await;
+    // A total of 80 MiB exceeds the limit, so the next checkpoint could invalidate the slot.
+    fixture.write(40 * MIB).await;
     let unreserved = |report: &serde_json::Value| report["slot"]["wal_status"] == "unreserved";
-    let last = scene.report("the last moment", unreserved).await;
-    assert!(room(&last).unwrap() <= 0, "{last}");
-    assert_eq!(last["seconds_to_exhaustion"], 0.0);
-    assert!(has_line(&last, "warnings", &["unreserved", scene.database.name()]), "{last}");
-    let words = ["\"level\":\"WARN\"", "unreserved", scene.database.name()];
-    scene.relay.wait_for_log(&words).await;
+    let over_limit = fixture.report("the last moment", unreserved).await;
+    assert!(safe_wal_size(&over_limit).unwrap() <= 0, "{over_limit}");
+    assert_eq!(over_limit["seconds_to_exhaustion"], 0.0);
+    assert!(
+        has_line(&over_limit, "warnings", &["unreserved", fixture.database.name()]),
+        "{over_limit}"
+    );
+    let words = ["\"level\":\"WARN\"", "unreserved", fixture.database.name()];
+    fixture.relay.wait_for_log(&words).await;
     let metric = "pgoutbox_slot_wal_status";
-    assert_eq!(scene.relay.metric(metric, &["status=\"unreserved\""]).await, Some(1.0));
-    assert_eq!(scene.relay.metric(metric, &["status=\"reserved\""]).await, Some(0.0));
-    assert_eq!(scene.relay.metric("pgoutbox_slot_seconds_to_exhaustion", &[]).await, Some(0.0));
+    assert_eq!(fixture.relay.metric(metric, &["status=\"unreserved\""]).await, Some(1.0));
+    assert_eq!(fixture.relay.metric(metric, &["status=\"reserved\""]).await, Some(0.0));
+    assert_eq!(fixture.relay.metric("pgoutbox_slot_seconds_to_exhaustion", &[]).await, Some(0.0));
 }
 
 async fn a_synchronous_walsender_is_an_error(server: Server) {
@@ -48,12 +54,14 @@ async fn a_synchronous_walsender_is_an_error(server: Server) {
     let settings = Settings::stdout(&database).with("monitor", monitor);
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
-    let names = async |names| database.sql().set("synchronous_standby_names", names).await;
+    let set_synchronous_standbys =
+        async |names| database.sql().set("synchronous_standby_names", names).await;
 
-    names("*").await;
-    let danger = ["synchronous_standby_names", "commits wait"];
-    wait_report(&relay, "a warning", |report| has_line(report, "warnings", &danger)).await;
-    let error = ["\"level\":\"ERROR\"", danger[0], danger[1]];
+    // `*` also matches the relay, which must disconnect and halt.
+    set_synchronous_standbys("*").await;
+    let warning_words = ["synchronous_standby_names", "commits wait"];
+    wait_report(&relay, "a warning", |report| has_line(report, "warnings", &warning_words)).await;
+    let error = ["\"level\":\"ERROR\"", warning_words[0], warning_words[1]];
     relay.wait_for_log(&error).await;
     let metric = "pgoutbox_walsender_synchronous";
     assert_eq!(relay.metric(metric, &[]).await, Some(1.0));
@@ -61,10 +69,10 @@ async fn a_synchronous_walsender_is_an_error(server: Server) {
     assert!(database.walsender().await.is_none());
     assert_eq!(relay.metric(metric, &[]).await, Some(1.0));
 
-    names("").await;
+    set_synchronous_standbys("").await;
     relay.wait_state("streaming").await;
     wait_report(&relay, "the walsender", |report| report["walsender"]["sync_state"] == "async")
         .await;
-    wait_report(&relay, "no warning", |report| !has_line(report, "warnings", &danger)).await;
+    wait_report(&relay, "no warning", |report| !has_line(report, "warnings", &warning_words)).await;
     assert_eq!(relay.metric(metric, &[]).await, Some(0.0));
 }

@@ -1,4 +1,7 @@
-//! What is shown, by what the role may see.
+//! Tests the slot monitor's report and metrics, with and without the `pg_monitor` role.
+//!
+//! In the report, `missing` lists what the monitor cannot see and why, and `holding` lists the transactions that keep the
+//! slot from advancing.
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -16,8 +19,13 @@ on_postgres!(
 );
 on_each_postgres!(a_role_with_pg_monitor_sees_everything);
 
-async fn start(server: Server, hint: &str, monitor: serde_json::Value) -> (Database, Settings) {
-    let database = Database::create(server, hint).await;
+/// Creates an outbox, and runs `init` for a relay named `orders` with these `monitor` settings.
+async fn start(
+    server: Server,
+    name_hint: &str,
+    monitor: serde_json::Value,
+) -> (Database, Settings) {
+    let database = Database::create(server, name_hint).await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database).with("monitor", monitor);
     Relay::init(&settings, &database.admin_url());
@@ -29,13 +37,14 @@ async fn a_role_with_pg_monitor_sees_everything(server: Server) {
     let (database, settings) = start(server, "seeing", monitor).await;
     let name = database.name();
     database.sql().run(&format!("GRANT pg_monitor TO {name}")).await;
+    // The witness is a second, inactive slot, which `all_slots` must report.
     database.create_witness().await;
     let mut relay = Relay::streaming(&settings).await;
     database.insert("order", "1", 1).await;
     relay.wait_printed(1).await;
     let walsender = database.walsender().await.unwrap();
 
-    // Other tests write on this server: it is never quite confirmed.
+    // Other tests write to this server, so the lag is small but never zero.
     let report = wait_report(&relay, "a walsender that has sent", |report| {
         report["walsender"]["flush_lag_bytes"].is_u64()
             && report["lag_seconds"].as_f64().is_some_and(|lag| lag < 5.0)
@@ -50,10 +59,12 @@ async fn a_role_with_pg_monitor_sees_everything(server: Server) {
     assert!(slot["retained_wal_bytes"].as_u64().unwrap() > 0, "{slot}");
     assert!(slot["confirmed_lag_bytes"].is_u64(), "{slot}");
     assert_eq!(slot["inactive_seconds"], 0.0);
-    // Nothing on the oldest server knows of these.
-    let known = if server.major() >= 17 { json!(false) } else { json!(null) };
-    assert_eq!(slot["synced"], known);
+
+    // `synced` exists only from PostgreSQL 17 on.
+    let expected_synced = if server.major() >= 17 { json!(false) } else { json!(null) };
+    assert_eq!(slot["synced"], expected_synced);
     assert_eq!(has_line(&report, "missing", &["PostgreSQL 17"]), server.major() < 17);
+
     let sender = &report["walsender"];
     assert_eq!((&sender["pid"], &sender["sync_state"]), (&json!(walsender.pid), &json!("async")));
     assert!(has_line(&report, "warnings", &["max_slot_wal_keep_size", name]), "{report}");
@@ -73,11 +84,12 @@ async fn a_role_with_pg_monitor_sees_everything(server: Server) {
         let found = relay.metric(&format!("pgoutbox_{metric}"), &[labels]).await;
         assert_eq!(found, Some(expected), "{metric}{{{labels}}}");
     }
+    // Without `max_slot_wal_keep_size`, there is no forecast.
     let unlimited = relay.metric("pgoutbox_slot_seconds_to_exhaustion", &[]).await;
     assert_eq!(unlimited, None, "nobody can tell");
 }
 
-/// And gets it as soon as it is granted.
+/// The missing values appear as soon as the role is granted, without a restart.
 async fn a_role_without_pg_monitor_is_told_what_it_lacks(server: Server) {
     let (database, settings) = start(server, "blind", json!({"interval": INTERVAL})).await;
     let name = database.name();
@@ -88,10 +100,10 @@ async fn a_role_without_pg_monitor_is_told_what_it_lacks(server: Server) {
     assert!(has_line(&found, "missing", &["pg_ls_waldir", &grant]), "{found}");
     assert_eq!(found["walsender"]["sync_state"], json!(null));
     let unknown = ["pgoutbox_holding_transaction_seconds", "pgoutbox_walsender_synchronous"];
-    for figure in unknown {
-        assert_eq!(relay.metric(figure, &[]).await, None, "{figure} is no 0");
+    for metric in unknown {
+        assert_eq!(relay.metric(metric, &[]).await, None, "{metric} is no 0");
     }
-    // What everybody may see.
+    // These values need no privilege.
     assert_eq!(
         (&found["slot"]["active"], &found["slot"]["wal_status"]),
         (&json!(true), &json!("reserved"))
@@ -109,8 +121,8 @@ async fn a_role_without_pg_monitor_is_told_what_it_lacks(server: Server) {
 }
 
 async fn transactions_that_hold_the_slot_back_are_named(server: Server) {
-    let scene = Stuck::start(server, &[("max_prepared_transactions", "2")], INTERVAL).await;
-    let database = &scene.database;
+    let fixture = Stuck::start(server, &[("max_prepared_transactions", "2")], INTERVAL).await;
+    let database = &fixture.database;
     let insert = "INSERT INTO other VALUES ('x')";
     database.sql().run(&format!("BEGIN; {insert}; PREPARE TRANSACTION 'forgotten'")).await;
     let open = database.connect().await;
@@ -118,10 +130,11 @@ async fn transactions_that_hold_the_slot_back_are_named(server: Server) {
     open.run(&format!("BEGIN; {insert}")).await;
     let pid: u64 = open.value("SELECT pg_backend_pid()").await.unwrap().parse().unwrap();
 
-    let found = scene
+    let found = fixture
         .report("both transactions", |report| report["holding"].as_array().unwrap().len() == 2)
         .await;
-    let [prepared, open_one] = [&found["holding"][0], &found["holding"][1]];
+    let prepared = &found["holding"][0];
+    let open_one = &found["holding"][1];
     assert_eq!(prepared["gid"], "forgotten");
     assert_eq!((&open_one["pid"], &open_one["gid"]), (&json!(pid), &json!(null)));
     assert_eq!(open_one["application_name"], "billing");
@@ -129,49 +142,51 @@ async fn transactions_that_hold_the_slot_back_are_named(server: Server) {
         assert_eq!(held["database"], database.name());
         assert!(held["age_seconds"].as_f64().unwrap() >= 1.0, "{held}");
     }
-    let oldest = scene.relay.metric("pgoutbox_holding_transaction_seconds", &[]).await;
-    assert!(oldest >= prepared["age_seconds"].as_f64());
+    let oldest = fixture.relay.metric("pgoutbox_holding_transaction_seconds", &[]).await;
+    assert!(oldest.unwrap() >= prepared["age_seconds"].as_f64().unwrap());
 
     open.run("ROLLBACK").await;
     database.sql().run("ROLLBACK PREPARED 'forgotten'").await;
-    scene.report("none", |report| report["holding"] == json!([])).await;
+    fixture.report("none", |report| report["holding"] == json!([])).await;
 }
 
-/// No relay has read a byte: what the server knows is shown all the same.
+/// The lag comes from the server, so it is reported even if the relay has never read from its slot.
 async fn the_lag_counts_what_nobody_has_read(server: Server) {
     let begin = Instant::now();
-    let scene = Stuck::start(server, &[], INTERVAL).await;
-    scene.report("a look before it", |_| true).await;
-    scene.write(MIB).await;
+    let fixture = Stuck::start(server, &[], INTERVAL).await;
+    fixture.report("a look before it", |_| true).await;
+    fixture.write(MIB).await;
     // After a slow start, even a report from before the write has a lag of two seconds.
     let has_write = |report: &Value| {
         report["slot"]["confirmed_lag_bytes"].as_u64().is_some_and(|lag| lag >= MIB as u64)
     };
-    scene.report("a look after it", has_write).await;
+    fixture.report("a look after it", has_write).await;
     let late = |report: &Value| report["lag_seconds"].as_f64().unwrap() >= 2.0;
-    let found = scene.report("a lag of two seconds", late).await;
-    // No older than the slot.
+    let found = fixture.report("a lag of two seconds", late).await;
+    // The lag cannot exceed the slot's age.
     assert!(found["lag_seconds"].as_f64().unwrap() < begin.elapsed().as_secs_f64(), "{found}");
-    for figure in [&found["slot"]["confirmed_lag_bytes"], &found["unread_wal_bytes"]] {
-        assert!(figure.as_u64().unwrap() >= MIB as u64, "{found}");
+    for bytes in [&found["slot"]["confirmed_lag_bytes"], &found["unread_wal_bytes"]] {
+        assert!(bytes.as_u64().unwrap() >= MIB as u64, "{found}");
     }
-    let shown = scene.relay.metric("pgoutbox_slot_confirmed_lag_bytes", &[]).await;
-    assert!(shown >= Some(MIB as f64), "{shown:?}");
-    assert!(scene.relay.metric("pgoutbox_slot_lag_seconds", &[]).await >= Some(2.0));
+    let shown = fixture.relay.metric("pgoutbox_slot_confirmed_lag_bytes", &[]).await;
+    assert!(shown.is_some_and(|bytes| bytes >= MIB as f64), "{shown:?}");
+    assert!(fixture.relay.metric("pgoutbox_slot_lag_seconds", &[]).await.unwrap() >= 2.0);
 }
 
 async fn what_the_slot_keeps_vacuum_from_is_counted(server: Server) {
-    let scene = Stuck::start(server, &[], INTERVAL).await;
+    let fixture = Stuck::start(server, &[], INTERVAL).await;
     for _ in 0..50 {
-        scene.database.sql().run("SELECT pg_current_xact_id()").await;
+        fixture.database.sql().run("SELECT pg_current_xact_id()").await;
     }
     let age = |report: &Value| report["slot"]["catalog_xmin_age"].as_f64();
-    let found = scene.report("an age of 50 transactions", |it| age(it) >= Some(50.0)).await;
-    let shown = scene.relay.metric("pgoutbox_slot_catalog_xmin_age", &[]).await;
-    assert!(shown >= age(&found), "{shown:?}");
+    let found = fixture
+        .report("an age of 50 transactions", |report| age(report).is_some_and(|xids| xids >= 50.0))
+        .await;
+    let shown = fixture.relay.metric("pgoutbox_slot_catalog_xmin_age", &[]).await;
+    assert!(shown.unwrap() >= age(&found).unwrap(), "{shown:?}");
 }
 
-/// The walsender has the role's settings; what is larger than its memory goes to the disk.
+/// The walsender inherits the role's small `logical_decoding_work_mem`, so a transaction of 500 kB spills to disk.
 async fn what_decoding_costs_is_counted(server: Server) {
     let (database, settings) = start(server, "spills", json!({"interval": INTERVAL})).await;
     let name = database.name();
@@ -183,27 +198,27 @@ async fn what_decoding_costs_is_counted(server: Server) {
     database.sql().run(insert).await;
     relay.wait_printed(500).await;
 
-    // The server counts what it spills at once, and the rest at the transaction's end.
+    // The server updates the spill counters immediately, and the totals only at the end of the transaction.
     let found = wait_report(&relay, "a transaction that was spilled and decoded", |report| {
         let decoding = &report["slot"]["decoding"];
-        decoding["spilled_transactions"].as_u64() >= Some(1)
-            && decoding["bytes"].as_u64() >= Some(500_000)
+        decoding["spilled_transactions"].as_u64().is_some_and(|count| count >= 1)
+            && decoding["bytes"].as_u64().is_some_and(|bytes| bytes >= 500_000)
     })
     .await;
     let decoding = &found["slot"]["decoding"];
-    let count = |figure: &str| decoding[figure].as_u64().unwrap();
+    let count = |counter: &str| decoding[counter].as_u64().unwrap();
     assert!(count("spilled_bytes") >= 500_000, "{decoding}");
     assert!(count("transactions") >= 1, "{decoding}");
-    // Protocol 1 knows of no streams.
+    // pgoutput protocol 1, the default, never streams a transaction in progress.
     assert_eq!((count("streamed_transactions"), count("streamed_bytes")), (0, 0), "{decoding}");
-    for (counter, least) in [("spilled_transactions", 1.0), ("spilled_bytes", 500_000.0)] {
+    for (counter, minimum) in [("spilled_transactions", 1.0), ("spilled_bytes", 500_000.0)] {
         let label = format!("counter=\"{counter}\"");
         let shown = relay.metric("pgoutbox_slot_decoding", &[&label]).await;
-        assert!(shown >= Some(least), "{counter}: {shown:?}");
+        assert!(shown.is_some_and(|value| value >= minimum), "{counter}: {shown:?}");
     }
 }
 
-/// The looks are far apart, and the first one comes before there is a walsender.
+/// The first sample precedes the walsender's start, and the next regular one is ten minutes later.
 async fn a_relay_that_begins_to_stream_is_seen_at_once(server: Server) {
     let (database, settings) = start(server, "begins", json!({"interval": "10m"})).await;
     let relay = Relay::streaming(&settings).await;
