@@ -1,4 +1,8 @@
-//! `pgoutbox.parked`, written and read as the relay does it, but without one.
+//! Tests the store's functions for the table `pgoutbox.parked` directly, without a running relay.
+//!
+//! A *queue*, or *unit*, is the parked events of one ordering key. The *holder* is the relay that last raised the fencing
+//! epoch, and only it may write. The column `fate` has an event's state: parked, dead, skipped or halted. A *halted* row is
+//! only a copy of an event at which the relay has halted, and which the slot will deliver again.
 
 mod operator;
 mod rerouting;
@@ -29,7 +33,7 @@ on_postgres!(
     a_missing_table_is_named_with_init
 );
 
-/// A database with the relay's tables and the cases' outbox.
+/// A database with the relay's tables and an outbox, and an SQL session that writes as the holder.
 struct Scene {
     database: Database,
     session: SqlSession,
@@ -49,11 +53,13 @@ impl Scene {
             include_str!("../../../migrations/0005_parked.sql")
         );
         database.sql().run(tables).await;
-        let marker = "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn)
+        let insert_relay_row =
+            "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn)
                       VALUES ('parked', '1', 1, '0/1')";
-        database.sql().run(marker).await;
+        database.sql().run(insert_relay_row).await;
         let text = "source: {postgres: {url: x, max_event_size: 1KiB, messages: [{prefix: note}]}}";
-        let config = Config::parse(text, None, &|_| None).unwrap();
+        let file = None;
+        let config = Config::parse(text, file, &|_env_name| None).unwrap();
         let session = session(&database).await;
         let holder = ParkingHolder::take(&session, SLOT).await.unwrap();
         Self { database, session, holder, config }
@@ -63,35 +69,40 @@ impl Scene {
         self.database.sql()
     }
 
+    /// Parks the events, and returns the places of those that could not be stored. An empty result means success.
     async fn park(&self, events: &[ParkedEvent]) -> Vec<Place> {
         parked::park(&self.session, &self.holder, events).await.unwrap().missing
     }
 
-    /// What the first pages of these units have, and where each goes on.
+    /// Loads one page from each of `first_places` onward within its queue, with up to `max_rows` events per page and
+    /// `max_bytes` in total. Returns each page's events, and the place at which its queue continues, if it does.
     async fn load(
         &self,
-        firsts: &[Place],
-        rows: usize,
-        bytes: usize,
+        first_places: &[Place],
+        max_rows: usize,
+        max_bytes: usize,
     ) -> Vec<(Vec<ParkedEvent>, Option<Place>)> {
         let source = self.config.source.postgres().unwrap();
-        let pages = parked::load(&self.session, SLOT, source, firsts, rows, bytes).await.unwrap();
+        let pages = parked::load(&self.session, SLOT, source, first_places, max_rows, max_bytes)
+            .await
+            .unwrap();
         pages.into_iter().map(|page| (page.events, page.next)).collect()
     }
 
-    /// An event of the outbox table with the key (`order`, `key`), if there is one.
-    fn event(&self, at: Place, key: Option<&str>) -> ParkedEvent {
+    /// Builds an outbox event with the ID `e-<place>`. Its ordering key is (`order`, `key`), or absent if `key` is `None`.
+    fn event(&self, place: Place, key: Option<&str>) -> ParkedEvent {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
-        let payload = format!("{{\"at\": \"{at}\"}}");
-        let id = format!("e-{at}");
+        let payload = format!("{{\"at\": \"{place}\"}}");
+        let id = format!("e-{place}");
         let text = |text| Value::Text(str::as_bytes(text));
         let key_value = key.map_or(Value::Null, text);
         let values = [text(&id), text("order"), key_value, text("Placed"), text(&payload)];
         let event = self.row("public", "outbox", &names, values);
         let key = key.map(|key| vec![Some("order".into()), Some(key.to_owned().into())]);
-        parked_event(at, event, &id, key)
+        parked_event(place, event, &id, key)
     }
 
+    /// Builds a row with text columns of these names. With an empty `schema`, `table` is the prefix of a logical message.
     fn row<const N: usize>(
         &self,
         schema: &str,
@@ -99,7 +110,8 @@ impl Scene {
         names: &[&str; N],
         values: [Value<'_>; N],
     ) -> OutboxEvent {
-        let column = |name: &str| Column { name: name.to_owned(), type_oid: 25 };
+        const TEXT_OID: u32 = 25;
+        let column = |name: &str| Column { name: name.to_owned(), type_oid: TEXT_OID };
         let columns = names.iter().copied().map(column).collect();
         let table = self.config.source.postgres().unwrap().table(schema, table).unwrap();
         OutboxEvent {
@@ -114,10 +126,12 @@ async fn session(database: &Database) -> SqlSession {
     postgres::connect(&settings, "pgoutbox tests").await.unwrap()
 }
 
+/// Returns the place of the event at index `ordinal` in the transaction that commits at the LSN `commit`.
 fn at(commit: u64, ordinal: u32) -> Place {
     Place { commit_lsn: Lsn::new(commit), ordinal }
 }
 
+/// Wraps a row as a parked event with an arbitrary commit time. `key` has the nullable parts of its ordering key, if any.
 fn parked_event(
     place: Place,
     event: OutboxEvent,
@@ -141,6 +155,7 @@ fn parked_event(
     }
 }
 
+/// Builds a broker's rejection with this error code, and arbitrary times and attempts.
 fn refusal(code: &str) -> Refusal {
     let failure = Failure::fixable("topic `refund`: not authorized").code(code).fix("allow it");
     let [first_at, last_at] = [7, 1_796_029_500_000_252].map(Timestamp::from_micros);
@@ -152,40 +167,43 @@ fn places(events: &[ParkedEvent]) -> Vec<Place> {
 }
 
 async fn only_the_relay_that_took_the_slot_last_writes(server: Server) {
-    let scene = Scene::new(server).await;
-    let event = scene.event(at(9, 0), Some("1"));
-    let halted = ParkedEvent { fate: Fate::Halted, ..scene.event(at(9, 1), Some("2")) };
-    assert_eq!(scene.park(&[event.clone(), halted]).await, []);
+    let fixture = Scene::new(server).await;
+    let event = fixture.event(at(9, 0), Some("1"));
+    let halted = ParkedEvent { fate: Fate::Halted, ..fixture.event(at(9, 1), Some("2")) };
+    assert_eq!(fixture.park(&[event.clone(), halted]).await, []);
 
-    let other = session(&scene.database).await;
-    let next = ParkingHolder::take(&other, SLOT).await.unwrap();
-    assert_eq!(next.epoch, scene.holder.epoch + 1);
+    // A second relay takes over, which raises the epoch and deletes the halted copies.
+    let other = session(&fixture.database).await;
+    let next_holder = ParkingHolder::take(&other, SLOT).await.unwrap();
+    assert_eq!(next_holder.epoch, fixture.holder.epoch + 1);
     let copies = "SELECT count(*) FROM pgoutbox.parked WHERE fate = 'halted'";
-    assert_eq!(scene.sql().value(copies).await.unwrap(), "0");
+    assert_eq!(fixture.sql().value(copies).await.unwrap(), "0");
 
-    let late = [scene.event(at(9, 2), Some("1"))];
-    let failure = parked::park(&scene.session, &scene.holder, &late).await.unwrap_err();
+    // The former holder can neither park nor remove events.
+    let late = [fixture.event(at(9, 2), Some("1"))];
+    let failure = parked::park(&fixture.session, &fixture.holder, &late).await.unwrap_err();
     assert_eq!((failure.peer_code(), failure.class()), (Some(OTHER_HOLDER), Class::Definite));
-    parked::remove(&scene.session, &scene.holder, &[event.place]).await.unwrap_err();
+    parked::remove(&fixture.session, &fixture.holder, &[event.place]).await.unwrap_err();
     let totals = parked::totals(&other, SLOT).await.unwrap();
     assert_eq!(totals.events, 1);
 
-    let before = scene.sql().lsn("SELECT pg_current_wal_insert_lsn()").await;
-    let position = parked::remove(&other, &next, &[event.place]).await.unwrap();
+    // The new holder can, and gets the WAL position after its commit.
+    let before = fixture.sql().lsn("SELECT pg_current_wal_insert_lsn()").await;
+    let position = parked::remove(&other, &next_holder, &[event.place]).await.unwrap();
     assert!(position > before);
     assert_eq!(parked::totals(&other, SLOT).await.unwrap(), ParkedTotals::default());
 }
 
 async fn a_key_is_read_in_order_and_in_pages(server: Server) {
-    let scene = Scene::new(server).await;
+    let fixture = Scene::new(server).await;
     let mut events: Vec<_> = [(8, 1), (8, 0), (7, 3), (9, 0)]
-        .map(|(commit, ordinal)| scene.event(at(commit, ordinal), Some("1")))
+        .map(|(commit, ordinal)| fixture.event(at(commit, ordinal), Some("1")))
         .into();
-    events.push(scene.event(at(8, 2), Some("2")));
+    events.push(fixture.event(at(8, 2), Some("2")));
     events[2].refusal = Some(refusal("29"));
-    scene.park(&events).await;
+    fixture.park(&events).await;
 
-    let units = parked::units(&scene.session, SLOT).await.unwrap();
+    let units = parked::units(&fixture.session, SLOT).await.unwrap();
     let shown: Vec<_> = units.iter().map(|unit| (unit.first, unit.events)).collect();
     assert_eq!(shown, [(at(7, 3), 4), (at(8, 2), 1)]);
     let first = &units[0];
@@ -196,59 +214,65 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
     assert_eq!(format!("{got:?}"), format!("{given:?}"));
     assert_eq!(got.failure.to_string(), "topic `refund`: not authorized (29)");
 
-    let [first, other] = [units[0].first, units[1].first];
-    let pages = scene.load(&[other, first], 3, usize::MAX).await;
+    let first = units[0].first;
+    let other = units[1].first;
+    let pages = fixture.load(&[other, first], 3, usize::MAX).await;
     let read: Vec<_> = pages.iter().map(|(events, next)| (places(events), *next)).collect();
     assert_eq!(
         read,
         [(vec![at(8, 2)], None), (vec![at(7, 3), at(8, 0), at(8, 1)], Some(at(9, 0)))]
     );
-    // From the middle of a unit on, and one event at least however little fits.
-    let (events, next) = scene.load(&[at(8, 0), other], 9, 1).await.remove(0);
+
+    // A page can start in the middle of a queue, and has at least one event even with a limit of one byte.
+    let (events, next) = fixture.load(&[at(8, 0), other], 9, 1).await.remove(0);
     assert_eq!((places(&events), next), (vec![at(8, 0)], Some(at(8, 1))));
-    // One that is gone is empty.
-    let pages = scene.load(&[at(1, 1), other], 9, 1).await;
+
+    // A place without an event gives an empty page.
+    let pages = fixture.load(&[at(1, 1), other], 9, 1).await;
     let mut found: Vec<_> = pages.iter().map(|(events, _)| events.len()).collect();
     found.sort_unstable();
     assert_eq!(found, [0, 1]);
 }
 
 async fn an_event_without_a_key_is_alone(server: Server) {
-    let scene = Scene::new(server).await;
-    let events = [7, 8].map(|commit| scene.event(at(commit, 0), None));
-    scene.park(&events).await;
-    let units = parked::units(&scene.session, SLOT).await.unwrap();
+    let fixture = Scene::new(server).await;
+    let events = [7, 8].map(|commit| fixture.event(at(commit, 0), None));
+    fixture.park(&events).await;
+    let units = parked::units(&fixture.session, SLOT).await.unwrap();
     assert_eq!(units.iter().map(|unit| unit.events).collect::<Vec<_>>(), [1, 1]);
-    let (page, next) = scene.load(&[at(7, 0)], 9, usize::MAX).await.remove(0);
+    let (page, next) = fixture.load(&[at(7, 0)], 9, usize::MAX).await.remove(0);
     assert_eq!((places(&page), next), (vec![at(7, 0)], None));
 }
 
-/// What the table has is never another event's, though places shift with the configuration.
+/// A configuration change can give another event the same place, so the ID must also match for an event to count as stored.
 async fn an_event_that_comes_again_is_kept_once(server: Server) {
-    let scene = Scene::new(server).await;
-    let event = scene.event(at(7, 0), Some("1"));
+    let fixture = Scene::new(server).await;
+    // Parking the event again only updates its rejection.
+    let event = fixture.event(at(7, 0), Some("1"));
     let again = ParkedEvent { refusal: Some(refusal("7")), ..event.clone() };
-    assert_eq!(scene.park(std::slice::from_ref(&event)).await, []);
-    assert_eq!(scene.park(&[again]).await, []);
+    assert_eq!(fixture.park(std::slice::from_ref(&event)).await, []);
+    assert_eq!(fixture.park(&[again]).await, []);
     let code = "SELECT string_agg(code, '') FROM pgoutbox.parked";
-    assert_eq!(scene.sql().value(code).await.unwrap(), "7");
-    parked::refuse(&scene.session, &scene.holder, at(7, 0), &refusal("9")).await.unwrap();
-    assert_eq!(scene.sql().value(code).await.unwrap(), "9");
+    assert_eq!(fixture.sql().value(code).await.unwrap(), "7");
+    parked::refuse(&fixture.session, &fixture.holder, at(7, 0), &refusal("9")).await.unwrap();
+    assert_eq!(fixture.sql().value(code).await.unwrap(), "9");
 
-    let stranger = ParkedEvent { id: "other".to_owned(), ..event.clone() };
-    assert_eq!(scene.park(std::slice::from_ref(&stranger)).await, [at(7, 0)]);
+    // Another event can take the place only once the first is a dead letter. Parking does not revive that one.
+    let other_event = ParkedEvent { id: "other".to_owned(), ..event.clone() };
+    assert_eq!(fixture.park(std::slice::from_ref(&other_event)).await, [at(7, 0)]);
     let dead = ParkedEvent { fate: Fate::Dead, ..event.clone() };
-    assert_eq!(scene.park(&[dead]).await, []);
-    assert_eq!(scene.park(&[stranger, event]).await, []);
+    assert_eq!(fixture.park(&[dead]).await, []);
+    assert_eq!(fixture.park(&[other_event, event]).await, []);
 
+    // Both count as stored from LSN 7 on. Removing the place keeps the dead letter.
     let fates = "SELECT string_agg(id || ' ' || fate, ', ' ORDER BY id) FROM pgoutbox.parked";
-    assert_eq!(scene.sql().value(fates).await.unwrap(), "e-0/7:0 dead, other parked");
-    let kept = parked::kept_since(&scene.session, SLOT, Lsn::new(7)).await.unwrap();
+    assert_eq!(fixture.sql().value(fates).await.unwrap(), "e-0/7:0 dead, other parked");
+    let kept = parked::kept_since(&fixture.session, SLOT, Lsn::new(7)).await.unwrap();
     let expected = ["e-0/7:0", "other"].map(|id| (at(7, 0), id.to_owned()));
     assert_eq!(kept, expected.into());
-    assert!(parked::kept_since(&scene.session, SLOT, Lsn::new(8)).await.unwrap().is_empty());
-    parked::remove(&scene.session, &scene.holder, &[at(7, 0)]).await.unwrap();
-    assert_eq!(scene.sql().value(fates).await.unwrap(), "e-0/7:0 dead");
+    assert!(parked::kept_since(&fixture.session, SLOT, Lsn::new(8)).await.unwrap().is_empty());
+    parked::remove(&fixture.session, &fixture.holder, &[at(7, 0)]).await.unwrap();
+    assert_eq!(fixture.sql().value(fates).await.unwrap(), "e-0/7:0 dead");
 }
 
 async fn a_missing_table_is_named_with_init(server: Server) {
@@ -263,12 +287,12 @@ async fn a_missing_table_is_named_with_init(server: Server) {
     };
     let name = database.name();
     database.sql().run(&format!("REVOKE DELETE ON pgoutbox.parked FROM {name}")).await;
-    let said = check();
-    assert!(said.contains("DELETE ON pgoutbox.parked TO"), "{said}");
+    let output = check();
+    assert!(output.contains("DELETE ON pgoutbox.parked TO"), "{output}");
     database.sql().run("DROP TABLE pgoutbox.parked").await;
-    let said = check();
-    assert!(said.contains("`pgoutbox.parked`") && said.contains("`pgoutbox init"), "{said}");
+    let output = check();
+    assert!(output.contains("`pgoutbox.parked`") && output.contains("`pgoutbox init"), "{output}");
     Relay::init(&settings, &database.admin_url());
-    let said = check();
-    assert!(!said.contains("pgoutbox.parked"), "{said}");
+    let output = check();
+    assert!(!output.contains("pgoutbox.parked"), "{output}");
 }

@@ -1,4 +1,5 @@
-//! Outbox tables that are polled: `source.postgres.mode: table`.
+//! Tests polling (`source.postgres.mode: table`). This file holds the shared fixture, and functions that kill a relay while
+//! it switches from reading the tables to streaming from a slot.
 
 mod backlog;
 mod crashes;
@@ -18,32 +19,33 @@ use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until, wait_while_moving,
 };
 
-/// What a relay says on its way from the tables to a slot.
+/// The log message that begins each phase of the switch to a slot. The first phase, which reads the tables, needs none.
 const WAY_TO_SLOT: [&str; 4] =
     ["", "slot creation started", "slot creation finished", "replication started"];
 
-/// Kills a relay so many times, each time at the same moment of its way to a slot as before or at a later one.
+/// Starts and kills a relay `kills` times. The kills are spread evenly over the phases of the switch, in order.
 pub(crate) async fn kill_on_the_way(settings: &Settings, reader: &mut Reader, kills: usize) {
-    for turn in 0..kills {
-        kill_at(turn * WAY_TO_SLOT.len() / kills, settings, reader).await;
+    for round in 0..kills {
+        let phase = round * WAY_TO_SLOT.len() / kills;
+        kill_at(phase, settings, reader).await;
     }
 }
 
-/// Runs a relay until it has come so far, and some events more.
-async fn kill_at(moment: usize, settings: &Settings, reader: &mut Reader) {
+/// Starts a relay, and kills it after it has reached at least `SWITCH_PHASES[phase]` and up to 99 more events have arrived.
+async fn kill_at(phase: usize, settings: &Settings, reader: &mut Reader) {
     let mut relay = Relay::start(settings);
-    wait_until(WAY_TO_SLOT[moment], async || {
+    wait_until(WAY_TO_SLOT[phase], async || {
         let log = relay.log();
-        WAY_TO_SLOT[moment..].iter().any(|words| log.contains(words)).then_some(())
+        WAY_TO_SLOT[phase..].iter().any(|words| log.contains(words)).then_some(())
     })
     .await;
-    let at_once = moment > 0 && rand::rng().random_bool(0.5);
-    let more = if at_once { 0 } else { rand::rng().random_range(0..100) };
-    reader.read_count(reader.records().len() + more);
+    let kill_immediately = phase > 0 && rand::rng().random_bool(0.5);
+    let extra_events = if kill_immediately { 0 } else { rand::rng().random_range(0..100) };
+    reader.read_count(reader.records().len() + extra_events);
     relay.kill();
 }
 
-/// An outbox with the columns that polling needs, and a role that may not replicate.
+/// An outbox that is set up for polling by transaction ID, for a relay whose role lacks `REPLICATION`.
 pub(crate) struct PolledOutbox {
     pub(crate) database: Database,
     pub(crate) topics: Topics,
@@ -51,11 +53,11 @@ pub(crate) struct PolledOutbox {
 }
 
 impl PolledOutbox {
-    pub(crate) async fn create(server: Server, hint: &str) -> Self {
-        Self::create_in(Database::create(server, hint).await, hint).await
+    pub(crate) async fn create(server: Server, name_hint: &str) -> Self {
+        Self::create_in(Database::create(server, name_hint).await, name_hint).await
     }
 
-    async fn create_in(database: Database, hint: &str) -> Self {
+    async fn create_in(database: Database, name_hint: &str) -> Self {
         database.create_outbox().await;
         let sql = database.sql();
         sql.run(
@@ -64,15 +66,17 @@ impl PolledOutbox {
         )
         .await;
         sql.run(&format!("ALTER ROLE {} NOREPLICATION", database.name())).await;
-        let topics = Topics::new(&kafka_brokers(), hint);
+        let topics = Topics::new(&kafka_brokers(), name_hint);
         let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table");
         Relay::init(&settings, &database.admin_url());
         Self { database, topics, settings }
     }
 
-    /// Waits until every row that is there counts as sent. Other transactions are none of the relay's business: it may look for
-    /// them in an hour.
+    /// Waits until every existing row is processed. It does not wait for unrelated transactions, which the relay may not
+    /// record for an hour.
     pub(crate) async fn wait_settled(&self) {
+        // `published_to` is the snapshot that records the progress, and `held` lists the pinned tables. The other two
+        // result columns change as the relay advances, which keeps the wait from timing out.
         let query = format!(
             "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, published_to))
                     AND polled::jsonb->'held' = '{{}}', published_to, polled

@@ -1,4 +1,4 @@
-//! How long is left, against how long it was.
+//! Tests the monitor's forecast, `seconds_to_exhaustion`, of when a stalled slot will exceed `max_slot_wal_keep_size`.
 
 use serde_json::Value;
 use tokio::task::JoinHandle;
@@ -14,84 +14,88 @@ on_postgres!(
 
 const INTERVAL: &str = "500ms";
 
-/// One look: the relay's time of it in seconds, what was foretold in seconds, the room that was left, and the
-/// slot's lag in seconds.
+/// One sample of the slot monitor.
 #[derive(Clone, Copy, Debug)]
 struct Look {
+    /// When the relay took the sample, in seconds since noon UTC.
     at: f64,
+    /// The predicted time until the limit is reached, or `None` if the monitor has no forecast.
     foretold: Option<f64>,
+    /// How much more WAL can be written before the limit is reached.
     room: f64,
+    /// The slot's lag, if the monitor knows it.
     lag: Option<f64>,
 }
 
-/// Room for some twenty seconds of the writer, if the machine lets it keep its pace: what is foretold is
-/// what would come if it went on as it has so far.
+/// The limit lasts about 20 s if the writer keeps its pace. A busy machine may slow it down, so each forecast is compared
+/// with an extrapolation of the growth that was actually measured up to then.
 async fn the_end_comes_when_it_was_foretold(server: Server) {
-    let scene = Stuck::start(server, &[("max_slot_wal_keep_size", "192MB")], INTERVAL).await;
-    let first = scene.next_look().await;
-    let writer = scene.write_steadily().await;
-    let mut looks = vec![first];
-    while looks.last().unwrap().room > 0.0 {
-        looks.push(scene.next_look().await);
+    let fixture = Stuck::start(server, &[("max_slot_wal_keep_size", "192MB")], INTERVAL).await;
+    let first = fixture.next_look().await;
+    let writer = fixture.write_steadily().await;
+    let mut samples = vec![first];
+    while samples.last().unwrap().room > 0.0 {
+        samples.push(fixture.next_look().await);
     }
     writer.abort();
 
-    assert_eq!(looks.last().unwrap().foretold, Some(0.0));
+    assert_eq!(samples.last().unwrap().foretold, Some(0.0));
     // The relay averages the growth from its own first sample, which may precede the writer's start. That idle time
     // lengthens the forecast, and is at most the slot's lag. The tolerance is 20%, or 10% plus the idle time's share.
-    let head_start = first.lag.unwrap();
-    let told: Vec<_> = looks
+    let max_idle_seconds = first.lag.unwrap();
+    // The first 5 s are skipped, because they are too short to measure a rate.
+    let comparisons: Vec<_> = samples
         .iter()
-        .filter(|look| look.at - first.at > 5.0 && look.room > 0.0)
-        .map(|look| {
-            let elapsed = look.at - first.at;
-            let a_second = (first.room - look.room) / elapsed;
-            let max_ratio = f64::max(1.2, 1.1 + head_start / elapsed);
-            (look.foretold.unwrap(), look.room / a_second, max_ratio)
+        .filter(|sample| sample.at - first.at > 5.0 && sample.room > 0.0)
+        .map(|sample| {
+            let elapsed = sample.at - first.at;
+            let bytes_per_second = (first.room - sample.room) / elapsed;
+            let max_ratio = f64::max(1.2, 1.1 + max_idle_seconds / elapsed);
+            let measured = sample.room / bytes_per_second;
+            (sample.foretold.unwrap(), measured, max_ratio)
         })
         .collect();
-    eprintln!("foretold and measured seconds, and their highest allowed ratio: {told:.1?}");
-    assert!(told.len() >= 10, "{looks:?}");
-    for (foretold, measured, max_ratio) in told {
-        let ratio = foretold / measured;
-        assert!((0.8..max_ratio).contains(&ratio), "{foretold} s instead of {measured} s");
+    eprintln!("foretold and measured seconds, and their highest allowed ratio: {comparisons:.1?}");
+    assert!(comparisons.len() >= 10, "{samples:?}");
+    for (forecast, measured, max_ratio) in comparisons {
+        let ratio = forecast / measured;
+        assert!((0.8..max_ratio).contains(&ratio), "{forecast} s instead of {measured} s");
     }
 }
 
-/// It moves away while nothing is written, checkpoints do not disturb it, and it is gone with the WAL
-/// that was kept.
+/// A checkpoint must not disturb the forecast.
 async fn the_forecast_is_sane_when_growth_stops_and_the_slot_catches_up(server: Server) {
-    let scene = Stuck::start(server, &[("max_slot_wal_keep_size", "1GB")], INTERVAL).await;
-    let writer = scene.write_steadily().await;
-    let mut told = None;
-    while told.is_none() {
-        told = scene.next_look().await.foretold;
+    let fixture = Stuck::start(server, &[("max_slot_wal_keep_size", "1GB")], INTERVAL).await;
+    let writer = fixture.write_steadily().await;
+    let mut forecast = None;
+    while forecast.is_none() {
+        forecast = fixture.next_look().await.foretold;
     }
     writer.abort();
-    // The commit that was under way.
-    scene.next_look().await;
+    // Skip one sample, because a commit may still have been in flight.
+    fixture.next_look().await;
 
-    let mut last = scene.next_look().await.foretold.unwrap();
-    for look in 0..6 {
-        if look == 3 {
-            scene.database.sql().run("CHECKPOINT").await;
+    let mut last = fixture.next_look().await.foretold.unwrap();
+    for round in 0..6 {
+        if round == 3 {
+            fixture.database.sql().run("CHECKPOINT").await;
         }
-        let told = scene.next_look().await.foretold.unwrap();
-        assert!(told > last, "{told} after {last} though nothing is written");
-        last = told;
+        let forecast = fixture.next_look().await.foretold.unwrap();
+        assert!(forecast > last, "{forecast} after {last} though nothing is written");
+        last = forecast;
     }
 
-    let name = scene.database.name();
+    let name = fixture.database.name();
     let advance = format!("SELECT pg_replication_slot_advance('{name}', pg_current_wal_lsn())");
-    scene.database.sql().run(&advance).await;
-    // `restart_lsn` follows at the next record of the running transactions.
-    scene.database.sql().run("CHECKPOINT").await;
-    scene.database.sql().run(&advance).await;
-    scene.report("no forecast", |report| report["seconds_to_exhaustion"].is_null()).await;
+    fixture.database.sql().run(&advance).await;
+    // `restart_lsn` advances only at a running-transactions WAL record, which a checkpoint writes.
+    fixture.database.sql().run("CHECKPOINT").await;
+    fixture.database.sql().run(&advance).await;
+    fixture.report("no forecast", |report| report["seconds_to_exhaustion"].is_null()).await;
 }
 
 impl Stuck {
-    /// Ten commits of a MiB a second.
+    /// Starts a task that commits 1 MiB of WAL ten times per second, until it is aborted.
     async fn write_steadily(&self) -> JoinHandle<()> {
         let sql = self.database.connect().await;
         tokio::spawn(async move {
@@ -104,11 +108,12 @@ impl Stuck {
         })
     }
 
-    /// Waits for a look that is not the last one.
+    /// Waits for the sample after the current one.
     async fn next_look(&self) -> Look {
-        let shown = |report: &Value| report["looked_at"].clone();
+        let sampled_at = |report: &Value| report["looked_at"].clone();
         let last = self.report("a look", |_| true).await;
-        let next = self.report("the next look", |report| shown(report) != shown(&last)).await;
+        let next =
+            self.report("the next look", |report| sampled_at(report) != sampled_at(&last)).await;
         Look {
             at: seconds(next["looked_at"].as_str().unwrap()),
             foretold: next["seconds_to_exhaustion"].as_f64(),
@@ -118,9 +123,11 @@ impl Stuck {
     }
 }
 
-/// Of a time such as `2026-12-17T10:08:08.331309Z`, the seconds since noon: no test runs for a day.
+/// Converts a time such as `2026-12-17T10:08:08.331309Z` to the seconds since the previous noon, ignoring the date.
 fn seconds(time: &str) -> f64 {
+    const SECONDS_PER_DAY: f64 = 86_400.0;
     let clock = time.split_once('T').unwrap().1.trim_end_matches('Z');
-    let seconds = clock.split(':').fold(0.0, |sum, part| 60.0 * sum + part.parse::<f64>().unwrap());
-    (seconds + 43_200.0) % 86_400.0
+    let since_midnight =
+        clock.split(':').fold(0.0, |sum, part| 60.0 * sum + part.parse::<f64>().unwrap());
+    (since_midnight + SECONDS_PER_DAY / 2.0) % SECONDS_PER_DAY
 }

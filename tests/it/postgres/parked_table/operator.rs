@@ -1,4 +1,7 @@
-//! What `pgoutbox parked` asks for.
+//! Tests the queries behind `pgoutbox parked`, which find, show, skip and retry events.
+//!
+//! A place consists of a commit LSN and an ordinal. The fixture's events have the ID `e-<place>`, the ordering key
+//! `order/<key>`, the sink `events` and the destination `refund`. A *queue* is the parked events of one key.
 
 use pgoutbox::internals::parked::{ParkedFilter, find, revive, show, skip};
 
@@ -27,22 +30,24 @@ fn all() -> ParkedFilter {
 }
 
 async fn events_are_found_by_what_an_operator_knows(server: Server) {
-    let scene = Scene::new(server).await;
-    let [mut a, mut b, mut c] = [1, 2, 3].map(|n| scene.event(at(n, 0), Some(&n.to_string())));
+    let fixture = Scene::new(server).await;
+    let [mut a, mut b, mut c] = [1, 2, 3].map(|n| fixture.event(at(n, 0), Some(&n.to_string())));
     a.refusal = Some(refusal("29"));
     b.destination = "exchange pay, routing key order.x".to_owned();
     c.destination = "default exchange, routing key jobs".to_owned();
     c.sink = None;
-    scene.park(&[a, b, c]).await;
+    fixture.park(&[a, b, c]).await;
 
+    // This closure returns the commit LSNs of the first two matching events after the place `after`.
     let found = async |filter: ParkedFilter, after| {
-        let fates = [Fate::Parked, Fate::Dead];
-        let found = find(&scene.session, SLOT, &filter, &fates, after, 2).await.unwrap();
+        let states = [Fate::Parked, Fate::Dead];
+        let found = find(&fixture.session, SLOT, &filter, &states, after, 2).await.unwrap();
         found.iter().map(|line| line.place().commit_lsn.as_u64()).collect::<Vec<_>>()
     };
     assert_eq!(found(all(), None).await, [1, 2]);
     assert_eq!(found(all(), Some(at(2, 0))).await, [3]);
-    assert_eq!(found(ParkedFilter::default(), None).await, [0; 0]);
+    // An empty filter matches nothing.
+    assert_eq!(found(ParkedFilter::default(), None).await, Vec::<u64>::new());
     for (filter, expected) in [
         (id(at(2, 0)), vec![2]),
         (key("1"), vec![1]),
@@ -60,32 +65,38 @@ async fn events_are_found_by_what_an_operator_knows(server: Server) {
         assert_eq!(found(filter.clone(), None).await, expected, "{filter:?}");
     }
 
-    let mut row = show(&scene.session, SLOT, "e-0/1:0").await.unwrap().remove(0);
+    let mut row = show(&fixture.session, SLOT, "e-0/1:0").await.unwrap().remove(0);
     let column = &row.columns[3];
     assert_eq!((&*column.name, column.value.as_deref()), ("type", Some("Placed")));
+    // Replace the only value that differs between runs.
     row.line.parked_at = Timestamp::from_micros(0);
     insta::assert_snapshot!(serde_json::to_string(&row.line).unwrap(), @r#"{"id":"e-0/1:0","fate":"parked","sink":"events","destination":"refund","key":"order/1","event_type":"Placed","schema":"public","table":"outbox","commit_lsn":"0/1","ordinal":0,"committed_at":"2026-11-30T09:05:00.000251Z","code":"29","reason":"topic `refund`: not authorized","fix":"allow it","attempts":3,"first_tried_at":"1970-01-01T00:00:00.000007Z","last_tried_at":"2026-11-30T09:05:00.000252Z","parked_at":"1970-01-01T00:00:00.000000Z","skipped_at":null,"skipped_by":null,"skip_reason":null,"bytes":296}"#);
 }
 
 async fn what_is_given_up_stays_and_can_come_back(server: Server) {
-    let scene = Scene::new(server).await;
-    let session = &scene.session;
-    let holder = &scene.holder;
-    let events = [1, 2, 3].map(|n| scene.event(at(n, 0), Some("1")));
-    let mut halted = scene.event(at(4, 0), Some("2"));
+    let fixture = Scene::new(server).await;
+    let session = &fixture.session;
+    let holder = &fixture.holder;
+    let events = [1, 2, 3].map(|n| fixture.event(at(n, 0), Some("1")));
+    let mut halted = fixture.event(at(4, 0), Some("2"));
     halted.fate = Fate::Halted;
-    scene.park(&[&events[..], &[halted]].concat()).await;
+    fixture.park(&[&events[..], &[halted]].concat()).await;
 
+    // A retry returns the first place of each matching queue. A skip takes a reason and a user, and returns the places of
+    // the skipped events.
     assert_eq!(revive(session, holder, &key("2")).await.unwrap(), [at(4, 0)]);
-    let nobody = skip(session, holder, &ParkedFilter::default(), "", "").await.unwrap();
-    assert_eq!(nobody, []);
+    let skipped_by_empty_filter =
+        skip(session, holder, &ParkedFilter::default(), "", "").await.unwrap();
+    assert_eq!(skipped_by_empty_filter, []);
     assert_eq!(skip(session, holder, &id(at(1, 0)), "a test", "ann").await.unwrap(), [at(1, 0)]);
     assert_eq!(skip(session, holder, &key("2"), "too", "ann").await.unwrap(), [at(4, 0)]);
     assert_eq!(parked::units(session, SLOT).await.unwrap()[0].first, at(2, 0));
-    // The audit outlives the next session, the copy of a halted event too.
+
+    // The record of a skip survives the takeover by the next session, even for the event at which the relay had halted.
     let holder = &ParkingHolder::take(session, SLOT).await.unwrap();
-    let given_up = find(session, SLOT, &all(), &[Fate::Skipped], None, 9).await.unwrap();
-    let shown: Vec<_> = given_up
+    let limit = 9;
+    let skipped = find(session, SLOT, &all(), &[Fate::Skipped], None, limit).await.unwrap();
+    let shown: Vec<_> = skipped
         .iter()
         .map(|line| (line.place(), line.skip_reason.as_deref(), line.skipped_by.as_deref()))
         .collect();
@@ -93,9 +104,9 @@ async fn what_is_given_up_stays_and_can_come_back(server: Server) {
         shown,
         [(at(1, 0), Some("a test"), Some("ann")), (at(4, 0), Some("too"), Some("ann"))]
     );
-    assert!(given_up[0].skipped_at.is_some());
+    assert!(skipped[0].skipped_at.is_some());
 
-    // Only who names it gets back what was given up.
+    // A skipped event returns to the head of its queue only if the filter names its ID.
     assert_eq!(revive(session, holder, &all()).await.unwrap(), [at(2, 0)]);
     assert_eq!(revive(session, holder, &id(at(3, 0))).await.unwrap(), [at(2, 0)]);
     assert_eq!(revive(session, holder, &id(at(1, 0))).await.unwrap(), [at(1, 0)]);

@@ -1,4 +1,5 @@
-//! Stored events move to the queue that a new event of their key would join.
+//! Tests that after a change of routes or table names, parked events move to the queue that a new event of their key would
+//! join. A *queue* is the parked events with the same sink, table and ordering key.
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::Value;
@@ -18,62 +19,78 @@ fn table(name: &str) -> TableName {
     TableName { schema: "public".to_owned(), table: name.to_owned() }
 }
 
-/// The table and length of each queue.
-async fn queues(scene: &Scene) -> Vec<String> {
-    let units = parked::units(&scene.session, SLOT).await.unwrap();
+/// Returns the table and length of each queue, as in `outbox 2`.
+async fn queues(fixture: &Scene) -> Vec<String> {
+    let units = parked::units(&fixture.session, SLOT).await.unwrap();
     units.iter().map(|unit| format!("{} {}", unit.table, unit.events)).collect()
 }
 
 async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server) {
-    let scene = Scene::new(server).await;
-    let events: Vec<_> = (0..2100).map(|n| scene.event(at(1, n), Some("a\\b"))).collect();
-    scene.park(&events).await;
+    let fixture = Scene::new(server).await;
+    // Rerouting takes several pages for this many events. Their key has a backslash, which tests its escaping.
+    let events: Vec<_> = (0..2100).map(|n| fixture.event(at(1, n), Some("a\\b"))).collect();
+    fixture.park(&events).await;
+    // This closure returns the rows' `xmin`s, which stay the same if the second run rewrites nothing.
     let reroute = async || {
-        parked::reroute(&scene.session, &scene.holder, &scene.config.postgres().unwrap())
+        parked::reroute(&fixture.session, &fixture.holder, &fixture.config.postgres().unwrap())
             .await
             .unwrap();
-        scene.sql().rows("SELECT DISTINCT xmin::text FROM pgoutbox.parked ORDER BY 1").await
+        fixture.sql().rows("SELECT DISTINCT xmin::text FROM pgoutbox.parked ORDER BY 1").await
     };
     assert_eq!(reroute().await, reroute().await);
-    let sink = scene.config.sinks.iter().map(|(name, _)| name.clone()).next();
+
+    // The events now have the configured sink, so a new event for that sink joins their queue.
+    let sink = fixture.config.sinks.iter().map(|(name, _)| name.clone()).next();
     assert_ne!(sink, events[0].sink);
-    scene.park(&[ParkedEvent { sink, ..scene.event(at(2, 0), Some("a\\b")) }]).await;
-    assert_eq!(queues(&scene).await, ["outbox 2101"]);
+    fixture.park(&[ParkedEvent { sink, ..fixture.event(at(2, 0), Some("a\\b")) }]).await;
+    assert_eq!(queues(&fixture).await, ["outbox 2101"]);
 }
 
 async fn tables_can_swap_names(server: Server) {
-    let scene = Scene::new(server).await;
+    let fixture = Scene::new(server).await;
     let swap = [(table("outbox"), table("other")), (table("other"), table("outbox"))];
     for commit in 1..=3 {
-        parked::rename_tables(&scene.session, &scene.holder, &swap).await.unwrap();
-        scene.park(&[scene.event(at(commit, 0), Some("a"))]).await;
+        parked::rename_tables(&fixture.session, &fixture.holder, &swap).await.unwrap();
+        fixture.park(&[fixture.event(at(commit, 0), Some("a"))]).await;
     }
-    assert_eq!(queues(&scene).await, ["outbox 2", "other 1"]);
+    // The first event was renamed twice, the second once, and the third not at all.
+    assert_eq!(queues(&fixture).await, ["outbox 2", "other 1"]);
 }
 
+/// When the relay halts at an event, it stores a copy, which has no sink here. Parking the event must update that copy.
 async fn a_halted_copy_takes_its_new_sink(server: Server) {
-    let scene = Scene::new(server).await;
-    let events = [0, 1].map(|n| scene.event(at(1, n), Some("a")));
-    scene.park(&[ParkedEvent { fate: Fate::Halted, sink: None, ..events[0].clone() }]).await;
-    scene.park(&events).await;
-    assert_eq!(queues(&scene).await, ["outbox 2"]);
+    let fixture = Scene::new(server).await;
+    let events = [0, 1].map(|n| fixture.event(at(1, n), Some("a")));
+    fixture.park(&[ParkedEvent { fate: Fate::Halted, sink: None, ..events[0].clone() }]).await;
+    fixture.park(&events).await;
+    assert_eq!(queues(&fixture).await, ["outbox 2"]);
 }
 
+/// The event is stored without its oversized payload, so retention must keep its outbox row.
 async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
-    let scene = Scene::new(server).await;
-    scene.sql().run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id").await;
+    let fixture = Scene::new(server).await;
+    fixture
+        .sql()
+        .run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id")
+        .await;
     // An event's ID can be formatted differently from its column's value.
-    let row = scene.row(
+    let row = fixture.row(
         "public",
         "outbox",
         &["id", "payload"],
         [Value::Text(b"a  "), Value::Omitted(5000)],
     );
-    scene.park(&[ParkedEvent { fate: Fate::Dead, ..parked_event(at(1, 0), row, "a", None) }]).await;
-    let text =
+    fixture
+        .park(&[ParkedEvent { fate: Fate::Dead, ..parked_event(at(1, 0), row, "a", None) }])
+        .await;
+    let yaml =
         "source: {postgres: {url: x, tables: [{table: public.renamed, columns: {id: event_id}}]}}";
-    let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
-    let rows = Catalog::table(&scene.session, &source, &source.tables[0]).await.unwrap().unwrap();
-    let sql = format!("SELECT * FROM renamed WHERE event_id IN ({})", parked::needed_rows(&rows));
-    assert_eq!(scene.sql().rows(&sql).await, [[Some("a  ".to_owned())]]);
+    let source = Config::parse(yaml, None, &|_| None).unwrap().postgres().unwrap().source;
+    let renamed_table =
+        Catalog::table(&fixture.session, &source, &source.tables[0]).await.unwrap().unwrap();
+    let sql = format!(
+        "SELECT * FROM renamed WHERE event_id IN ({})",
+        parked::needed_rows(&renamed_table)
+    );
+    assert_eq!(fixture.sql().rows(&sql).await, [[Some("a  ".to_owned())]]);
 }

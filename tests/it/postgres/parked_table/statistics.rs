@@ -1,4 +1,4 @@
-//! The work per parked event does not depend on the planner's statistics.
+//! Tests that the cost per event of the queries on `pgoutbox.parked` does not depend on the planner's statistics.
 //!
 //! The table is nearly empty until an outage fills it, so its statistics are usually missing or outdated when it is largest. A plan
 //! that scans the table for each event or page then takes quadratic time.
@@ -11,10 +11,12 @@ use crate::support::Server;
 on_each_postgres!(no_query_scans_the_table_for_each_event_or_page);
 
 const EVENTS: u32 = 6000;
-/// An index lookup or insertion touches a few blocks, and an update does several of each. A scan of an index touches about 50.
+/// The limit on block accesses per event. An index lookup or insertion touches a few blocks, and an update does several of
+/// each. A full scan of an index touches about 50, which must exceed the limit.
 const MAX_BLOCKS_PER_EVENT: i64 = 25;
 const MAX_ROWS_PER_EVENT: i64 = 3;
 
+/// The state of the planner's statistics: never collected, collected when the table had one row, or up to date.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Statistics {
     Missing,
@@ -32,24 +34,25 @@ async fn no_query_scans_the_table_for_each_event_or_page(server: Server) {
     assert!(excesses.is_empty(), "{excesses:#?}");
 }
 
-/// Runs the queries of an outage, a restart and a catch-up. Describes each step that read too much.
+/// Runs the queries of an outage, a restart and a catch-up. Returns a description of each step that read too much.
 async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
-    let scene = Scene::new(server).await;
-    let Scene { session, holder, config, .. } = &scene;
+    let fixture = Scene::new(server).await;
+    let Scene { session, holder, config, .. } = &fixture;
     let analyze = async || session.batch("analyzing", "ANALYZE pgoutbox.parked").await.unwrap();
-    scene.sql().run("ALTER TABLE pgoutbox.parked SET (autovacuum_enabled = off)").await;
-    let events: Vec<_> = (0..EVENTS).map(|number| backlog_event(&scene, number)).collect();
+    fixture.sql().run("ALTER TABLE pgoutbox.parked SET (autovacuum_enabled = off)").await;
+    let events: Vec<_> = (0..EVENTS).map(|number| backlog_event(&fixture, number)).collect();
     if statistics == Statistics::FromOneRow {
-        scene.park(&events[..1]).await;
+        fixture.park(&events[..1]).await;
         analyze().await;
     }
-    let mut meter = ReadMeter { scene: &scene, blocks: 0, rows: 0, excesses: Vec::new() };
+    let mut meter = ReadMeter { scene: &fixture, blocks: 0, rows: 0, excesses: Vec::new() };
 
     for batch in events.chunks(1000) {
-        scene.park(batch).await;
+        fixture.park(batch).await;
     }
     meter.end_step("parking", EVENTS).await;
 
+    // The events were parked for a sink that the configuration does not have, so rerouting changes them all.
     parked::reroute(session, holder, &config.postgres().unwrap()).await.unwrap();
     if statistics == Statistics::Current {
         analyze().await;
@@ -63,35 +66,41 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
     let queues = parked::units(session, SLOT).await.unwrap();
     meter.end_step("listing the keys", EVENTS).await;
 
-    let pages = scene.load(&[queues[0].first], 300, usize::MAX).await;
-    assert_eq!(pages[0].0.len(), 300);
+    // The first queue is that of the busy key. Load 300 of its events, without a limit on bytes.
+    let pages = fixture.load(&[queues[0].first], 300, usize::MAX).await;
+    let (loaded_events, _next_place) = &pages[0];
+    assert_eq!(loaded_events.len(), 300);
     meter.end_step("loading the busy key", 300).await;
 
-    let firsts: Vec<_> = queues[1..=100].iter().map(|queue| queue.first).collect();
-    assert_eq!(scene.load(&firsts, 10, usize::MAX).await.len(), 100);
+    // The next 100 keys have two events each.
+    let first_places: Vec<_> = queues[1..=100].iter().map(|queue| queue.first).collect();
+    assert_eq!(fixture.load(&first_places, 10, usize::MAX).await.len(), 100);
     meter.end_step("loading 100 keys", 200).await;
 
-    parked::remove(session, holder, &firsts).await.unwrap();
+    parked::remove(session, holder, &first_places).await.unwrap();
     meter.end_step("removing", 100).await;
     meter.excesses
 }
 
-/// Every second event belongs to one busy key. Each other key has two events.
-fn backlog_event(scene: &Scene, number: u32) -> ParkedEvent {
+/// Builds one event of the backlog. Every second event belongs to one busy key, and each other key has two events.
+fn backlog_event(fixture: &Scene, number: u32) -> ParkedEvent {
     let key = if number.is_multiple_of(2) { "busy".to_owned() } else { (number / 4).to_string() };
-    scene.event(at(u64::from(number) + 1, 0), Some(&key))
+    fixture.event(at(u64::from(number) + 1, 0), Some(&key))
 }
 
 /// Follows PostgreSQL's counts of the blocks and rows that were read from the table and its indexes.
 struct ReadMeter<'a> {
     scene: &'a Scene,
+    /// The total number of blocks that had been read at the end of the previous step.
     blocks: i64,
+    /// The total number of rows that had been read at the end of the previous step.
     rows: i64,
+    /// A description of each step that has exceeded a limit.
     excesses: Vec<String>,
 }
 
 impl ReadMeter<'_> {
-    /// Records an excess if more was read since the previous step than `events` justify.
+    /// Records the step if it has read more blocks or rows than the limits allow for this number of `events`.
     async fn end_step(&mut self, step: &str, events: u32) {
         let session = &self.scene.session;
         session.batch(step, "SELECT pg_stat_force_next_flush()").await.unwrap();

@@ -1,4 +1,4 @@
-//! Many rows at once: one transaction with many, and many transactions while no relay ran.
+//! Tests polling with a lot of data: one large transaction, a backlog of many transactions, and an oversized event.
 
 use super::PolledOutbox;
 use crate::checker::{Workload, judge_topics, read_all};
@@ -12,7 +12,7 @@ on_postgres!(
 
 const MIB: u64 = 1 << 20;
 
-/// In order, and in bounded memory.
+/// The events arrive in order, and the relay's memory stays bounded.
 async fn a_large_transaction_is_read_in_pages(server: Server) {
     let outbox = PolledOutbox::create(server, "polllarge").await;
     outbox.topics.create("order", 1, 1, &[]).await;
@@ -26,16 +26,18 @@ async fn a_large_transaction_is_read_in_pages(server: Server) {
     let relay = Relay::streaming(&outbox.settings).await;
     let mut reader = Reader::new(&outbox.topics);
     reader.read_count(rows);
+    // A payload begins with `{"n": 123,`, so its number starts at byte 6.
     let number = |text: &str| text[6..text.find(',').unwrap()].parse::<usize>().unwrap();
     let numbers = reader.read_to_end().iter().map(|record| number(record.text()));
     assert!(numbers.eq(1..=rows), "each once, and in order");
-    let peak = relay.peak_memory() / MIB;
-    assert!(peak < 200, "{peak} MiB");
+    let peak_mib = relay.peak_memory() / MIB;
+    assert!(peak_mib < 200, "{peak_mib} MiB");
 }
 
-/// Killed again and again on its way through, the relay goes on where it was.
+/// The relay is killed four times during the backlog, and resumes from its stored progress each time.
 async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
     let outbox = PolledOutbox::create(server, "pollback").await;
+    // `big` gives each writer one transaction of 4,000 rows per aggregate.
     let workload = Workload { transactions: 30, big: 4000, ..Workload::default() };
     let history = workload.run(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
@@ -47,14 +49,16 @@ async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
     let _relay = Relay::streaming(&outbox.settings).await;
     let records = read_all(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();
+    // The restarts may cause duplicates, but only a bounded number.
     assert!(records.len() < history.len() * 3, "{} of {}", records.len(), history.len());
 }
 
-/// It is parked by its row, as one from the WAL, and holds up nobody.
+/// As in streaming mode, the event is parked with a reference to its row, and does not delay other keys.
 async fn an_event_that_is_too_large_is_parked(server: Server) {
     let outbox = PolledOutbox::create(server, "pollbig").await;
     let settings = outbox.settings.clone().with("source.postgres.max_event_size", "20KiB");
     let mut relay = Relay::streaming(&settings).await;
+    // Event 1 has 64 kB of poorly compressible text.
     outbox.database.sql().run(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
          VALUES ('order', 'a', 'big', jsonb_build_object('n', 1, 'p', (SELECT string_agg(md5(n::text), '') FROM generate_series(1, 2000) n)))",
@@ -65,6 +69,8 @@ async fn an_event_that_is_too_large_is_parked(server: Server) {
     reader.read_count(1);
     outbox.database.wait_parked([1]).await;
     assert!(relay.terminate().await.success());
+
+    // With the default size limit, the parked event is delivered.
     let _relay = Relay::streaming(&outbox.settings).await;
     reader.read_count(2);
     assert!(reader.records()[1].text().starts_with("{\"n\": 1"), "{:?}", reader.records());

@@ -1,4 +1,4 @@
-//! A table that is altered while it is polled.
+//! Tests that a polling relay continues without a halt when columns are added, renamed, retyped or dropped.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server};
@@ -12,10 +12,10 @@ async fn columns_that_are_altered_are_read_as_they_are_now(server: Server) {
     database.insert("order", "a", 1).await;
     reader.read_count(1);
     let sql = database.sql();
-    for (number, (alter, event_type, payload, value)) in [
+    for (index, (alter, type_column, payload, expected_value)) in [
         ("ADD COLUMN tenant text", "type", "{}", &b"{}"[..]),
         ("RENAME COLUMN type TO event_type", "event_type", "[1]", b"[1]"),
-        // As text, that would be `\x00ff`.
+        // The bytes must be decoded. If the relay still took the column for text, it would deliver the characters `\x00ff`.
         ("ALTER COLUMN payload TYPE bytea USING NULL", "event_type", r"\x00ff", b"\x00\xff"),
         ("DROP COLUMN payload, ADD COLUMN payload text", "event_type", r"\x00ff", br"\x00ff"),
     ]
@@ -24,12 +24,14 @@ async fn columns_that_are_altered_are_read_as_they_are_now(server: Server) {
     {
         sql.run(&format!(
             "ALTER TABLE outbox {alter};
-             INSERT INTO outbox (aggregate_type, aggregate_id, {event_type}, payload)
+             INSERT INTO outbox (aggregate_type, aggregate_id, {type_column}, payload)
              VALUES ('order', 'a', 'altered', '{payload}')"
         ))
         .await;
-        let record = &reader.read_count(number + 2)[number + 1];
-        assert_eq!(record.value.as_deref(), Some(value), "{alter}");
+        // The initial event and one per earlier case precede this record.
+        let earlier_count = index + 1;
+        let record = &reader.read_count(earlier_count + 1)[earlier_count];
+        assert_eq!(record.value.as_deref(), Some(expected_value), "{alter}");
         assert_eq!(record.header("eventType"), Some("altered"), "{alter}");
     }
     assert!(relay.terminate().await.success());

@@ -1,4 +1,4 @@
-//! The checker while relays that poll are killed, events are parked and the server goes away.
+//! Tests that a polling relay loses and reorders no event under load when it is killed or its connection is terminated.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use crate::support::{Reader, Relay, Server, sized, wait_until};
 
 on_postgres!(killed_at_any_moment, killed_while_events_are_parked, the_connection_is_cut);
 
-/// Nothing is missing or out of order, and what is sent twice is bounded by what was under way.
+/// The small window limits the events in flight, which a kill turns into duplicates.
 async fn killed_at_any_moment(server: Server) {
     let mut outbox = PolledOutbox::create(server, "pollkill").await;
     outbox.settings = outbox.settings.with("source.postgres.window.events", 500);
@@ -16,8 +16,8 @@ async fn killed_at_any_moment(server: Server) {
     let mut reader = Reader::new(&outbox.topics);
     for _ in 0..sized(8, 30) {
         let mut relay = Relay::start(&outbox.settings);
-        let more = rand::rng().random_range(0..200);
-        reader.read_count(reader.records().len() + more);
+        let events_before_kill = rand::rng().random_range(0..200);
+        reader.read_count(reader.records().len() + events_before_kill);
         relay.kill();
     }
     let history = load.stop().await;
@@ -25,26 +25,28 @@ async fn killed_at_any_moment(server: Server) {
     judge_topics(&history, read_all(&history, &mut reader), &outbox.topics).assert_clean();
 }
 
-/// The last record of a key is its newest event, whatever was in the table of parked ones.
 async fn killed_while_events_are_parked(server: Server) {
     let mut outbox = PolledOutbox::create(server, "pollpark").await;
     outbox.settings =
         outbox.settings.with("source.postgres.window", serde_json::json!({"events": 100}));
-    for word in ["order", "payment"] {
-        outbox.topics.create(word, 3, 1, &[]).await;
+    for topic in ["order", "payment"] {
+        outbox.topics.create(topic, 3, 1, &[]).await;
     }
     let workload = Workload { types: &["order", "payment"], aggregates: 20, ..Workload::endless() };
     let load = workload.start(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
+
     for round in 0..sized(6, 30) {
+        // In every second round, the topic rejects the larger events, so that the relay parks them.
         let limit: &[_] = if round % 2 == 0 { &[("max.message.bytes", "650")] } else { &[] };
         outbox.topics.configure("order", limit).await;
         let mut relay = Relay::streaming(&outbox.settings).await;
         let seen = reader.read_to_end().len();
-        let more = rand::rng().random_range(50..200);
-        reader.read_count(seen + more);
+        let events_before_kill = rand::rng().random_range(50..200);
+        reader.read_count(seen + events_before_kill);
         relay.kill();
     }
+
     outbox.topics.configure("order", &[]).await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     let history = load.stop().await;
@@ -54,13 +56,12 @@ async fn killed_while_events_are_parked(server: Server) {
     judge_topics(&history, reader.read_to_end(), &outbox.topics).assert_newest_last();
 }
 
-/// What was delivered before a short interruption is not sent again.
 async fn the_connection_is_cut(server: Server) {
     let outbox = PolledOutbox::create(server, "pollcut").await;
     let mut relay = Relay::streaming(&outbox.settings).await;
     let load = Workload::endless().start(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
-    let cut = format!(
+    let terminate_poller = format!(
         "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
          WHERE application_name = 'pgoutbox:orders' AND datname = '{}'",
         outbox.database.name()
@@ -68,7 +69,8 @@ async fn the_connection_is_cut(server: Server) {
     for _ in 0..5 {
         reader.read_count(reader.records().len() + 50);
         wait_until("a connection to cut", async || {
-            (outbox.database.sql().value(&cut).await.as_deref() == Some("1")).then_some(())
+            (outbox.database.sql().value(&terminate_poller).await.as_deref() == Some("1"))
+                .then_some(())
         })
         .await;
     }

@@ -1,11 +1,11 @@
-//! One relay polls at a time.
+//! Tests that only one instance of a relay polls at a time, and that a standby instance takes over if it stops or hangs.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server, first_texts};
 
 on_postgres!(a_second_relay_takes_over, a_relay_that_hangs_is_replaced);
 
-/// The second one names the first, and sends nothing twice when that stops.
+/// The standby's status names the active instance as the `holder`. A takeover after a clean stop causes no duplicates.
 async fn a_second_relay_takes_over(server: Server) {
     let outbox = PolledOutbox::create(server, "pollhold").await;
     let mut first = Relay::streaming(&outbox.settings).await;
@@ -14,23 +14,25 @@ async fn a_second_relay_takes_over(server: Server) {
     let status = second.status().await.unwrap();
     let holder = status["holder"].as_str().unwrap();
     assert!(holder.starts_with(&format!("pid {} on ", first.pid())), "{status}");
+
     for n in 0..5 {
         outbox.database.insert("order", "a", n).await;
     }
     let mut reader = Reader::new(&outbox.topics);
     reader.read_count(5);
+
     assert!(first.terminate().await.success());
     second.wait_state("streaming").await;
     for n in 5..10 {
         outbox.database.insert("order", "a", n).await;
     }
     reader.read_count(10);
-    let numbers: Vec<_> = (0..10).map(|n| format!("{{\"n\": {n}}}")).collect();
+    let expected_payloads: Vec<_> = (0..10).map(|n| format!("{{\"n\": {n}}}")).collect();
     assert_eq!(reader.read_to_end().len(), 10);
-    assert_eq!(first_texts(reader.records()), numbers);
+    assert_eq!(first_texts(reader.records()), expected_payloads);
 }
 
-/// It stands by once it moves again, and writes nothing more.
+/// When the frozen instance resumes, it becomes the standby and leaves its replacement running.
 async fn a_relay_that_hangs_is_replaced(server: Server) {
     let outbox = PolledOutbox::create(server, "pollhang").await;
     let mut first = Relay::streaming(&outbox.settings).await;

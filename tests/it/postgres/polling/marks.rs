@@ -1,4 +1,4 @@
-//! Tables that say by a mark which rows are delivered.
+//! Tests polling with a status column, in which the relay marks each delivered row.
 
 use rand::Rng;
 use serde_json::json;
@@ -16,7 +16,8 @@ on_postgres!(
     a_backlog_without_statistics_is_not_sorted_on_disk
 );
 
-/// The table of the article's services, without any column of ours; and one with a status.
+/// One table has only a conventional `processed_at` timestamp, and the other a configured text status. Every row is delivered
+/// and marked, although the relay is killed repeatedly.
 async fn rows_are_marked_once_they_are_delivered(server: Server) {
     let database = Database::create(server, "marks").await;
     let sql = database.sql();
@@ -36,11 +37,13 @@ async fn rows_are_marked_once_they_are_delivered(server: Server) {
             {"table": "public.events", "columns": columns, "mark": mark},
         ]),
     );
-    // What a poller has left unsent is sent first.
+
+    // These rows precede `init`. They are unmarked, as a previous poller would leave them, so they must be delivered too.
     let insert = "INSERT INTO outbox_messages (type, payload) VALUES ('t', '{}');
                   INSERT INTO events (type, payload) SELECT 't', '{}' FROM generate_series(1, 3)";
     sql.run(insert).await;
     Relay::init(&settings, &database.admin_url());
+
     let mut reader = Reader::new(&topics);
     for _ in 0..sized(5, 20) {
         let mut relay = Relay::start(&settings);
@@ -51,20 +54,23 @@ async fn rows_are_marked_once_they_are_delivered(server: Server) {
         relay.kill();
         sql.run(insert).await;
     }
+
     let _relay = Relay::streaming(&settings).await;
-    let unsent = "SELECT (SELECT count(*) FROM outbox_messages WHERE processed_at IS NULL)
+    let count_unmarked = "SELECT (SELECT count(*) FROM outbox_messages WHERE processed_at IS NULL)
                        + (SELECT count(*) FROM events WHERE status <> 'done')";
     wait_until("every row to be marked", async || {
-        (sql.value(unsent).await.as_deref() == Some("0")).then_some(())
+        (sql.value(count_unmarked).await.as_deref() == Some("0")).then_some(())
     })
     .await;
-    let written = sql.value("SELECT count(*) FROM events").await.unwrap().parse::<usize>().unwrap();
+    let rows_in_events =
+        sql.value("SELECT count(*) FROM events").await.unwrap().parse::<usize>().unwrap();
     let ids = reader.read_to_end().iter().map(|it| it.header("id").unwrap().to_owned());
     let ids: std::collections::HashSet<_> = ids.collect();
-    assert_eq!(ids.len(), written / 3 * 4);
+    // Each insert writes four rows, of which three are in `events`.
+    assert_eq!(ids.len(), rows_in_events / 3 * 4);
 }
 
-/// What the fix says makes it work as it stands, and rows from before are left alone.
+/// The printed fix makes the table pollable, and the rows that existed before it are not delivered.
 async fn a_table_that_says_nothing_is_refused(server: Server) {
     let database = Database::create(server, "nomark").await;
     database.create_outbox().await;
@@ -84,6 +90,7 @@ async fn a_table_that_says_nothing_is_refused(server: Server) {
     assert_eq!(reader.read_to_end()[0].text(), "{\"n\": 2}");
 }
 
+/// With `temp_file_limit = 0`, a query that sorts the whole backlog would fail, and no row would be marked.
 async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
     let database = Database::create(server, "unsorted").await;
     let sql = database.sql();
@@ -104,7 +111,8 @@ async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
         .await;
 }
 
-/// A second relay that sets its own status column makes such an update.
+/// Without a primary key, the relay cannot find the updated row to mark it, and may deliver it again. Event 2 must then
+/// follow again. Such an update occurs when a second relay sets its own status column.
 async fn a_row_without_a_key_that_is_updated_in_flight_is_followed_by_the_rest_of_its_key(
     server: Server,
 ) {
@@ -116,8 +124,9 @@ async fn a_row_without_a_key_that_is_deleted_in_flight_repeats_nothing(server: S
     assert_eq!(deliver_beside(server, "DELETE FROM outbox").await, [1, 2]);
 }
 
-/// Delivers events 1 and 2 of one key from a table that has neither a key nor a creation time. `change` applies to the
-/// first row, and commits after both are delivered, but before the relay can mark them.
+/// Delivers events 1 and 2 of one ordering key from a table without a primary key or creation time, and returns the
+/// delivered IDs in order. The statement `change` applies to the first row. It commits after both events are delivered, but
+/// before the relay can mark them.
 async fn deliver_beside(server: Server, change: &str) -> Vec<u32> {
     let database = Database::create(server, "keyless").await;
     let sql = database.sql();
@@ -136,10 +145,12 @@ async fn deliver_beside(server: Server, change: &str) -> Vec<u32> {
     relay.wait_printed(2).await;
     writer.run("COMMIT").await;
 
-    let unsent = "SELECT count(*) FROM outbox WHERE processed_at IS NULL";
-    let is_marked = async || (sql.value(unsent).await.as_deref() == Some("0")).then_some(());
+    let count_unmarked = "SELECT count(*) FROM outbox WHERE processed_at IS NULL";
+    let is_marked =
+        async || (sql.value(count_unmarked).await.as_deref() == Some("0")).then_some(());
     wait_until("every row to be marked", is_marked).await;
     assert!(relay.terminate().await.success());
+    // This call waits until all of the relay's output has been collected.
     relay.whole_log();
     relay.printed().iter().map(|event| event["id"].as_str().unwrap().parse().unwrap()).collect()
 }
