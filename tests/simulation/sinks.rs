@@ -1,4 +1,15 @@
-//! Models of the Kafka, RabbitMQ and HTTP sinks, with the reports and flow control of the real ones.
+//! Models the Kafka, RabbitMQ and HTTP sinks for the simulation, with the reports and flow control of the real ones.
+//!
+//! A [`Client`] stands for one sink together with its broker. The core calls it through [`SinkClient`]. The simulation's
+//! actions move each message along, and its checks read the resulting [`Observation`]s.
+//!
+//! ```text
+//! enqueue ──▶ in flight ── write ──▶ written by the broker ── ack ──▶ reported as acknowledged
+//!                 └── write or nack ──▶ reported as rejected, or returned for a retry
+//! ```
+//!
+//! A reset discards the messages in flight, written or not. A parameter `nth` selects one of the eligible messages,
+//! modulo their number, and the action applies to the oldest such message in the same lane.
 
 mod batches;
 mod degraded;
@@ -21,27 +32,36 @@ use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPICS, Topic};
 use crate::coverage::Reached;
 use crate::fixtures::{TOPIC_NAMES, payload, select};
 
-/// Messages in flight per client.
+/// How many messages one client can have in flight.
 const CAPACITY: usize = 5;
 pub const MAX_PARTITIONS: u64 = 4;
-/// Holds events until the partition count is known.
+/// The lane in which Kafka's events wait until the partition count is known.
 const WAITING_LANE: Lane = Lane(u64::MAX);
 
-/// The state of the brokers, which outlives a process.
+/// The state and the faults of the brokers, which outlive a relay process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
+    /// Whether each broker is down, indexed by [`Broker`].
     pub is_down: [bool; 2],
+    /// Whether the relay lacks the permission to write to each topic.
     pub is_denied: [bool; TOPICS],
+    /// Whether each topic has lost its replicas or its quorum.
     pub is_unavailable: [bool; TOPICS],
+    /// Whether the sinks now accept the events that they would otherwise reject as poison.
     pub accepts_poison: bool,
+    /// The partition count of every Kafka topic.
     pub partitions: u64,
+    /// Whether Kafka's client has a deliberate bug: it reports messages as withdrawn, and sends them anyway.
     pub is_leaky: bool,
+    /// Whether the client of `Broker::RabbitMq` behaves like the HTTP sink instead.
     pub is_webhook: bool,
+    /// Whether Kafka is modeled in detail, with record batches and sequence numbers.
     pub has_kafka_batches: bool,
     /// Kafka's `producer.id.expiration.ms`, if it differs from the model's default.
     pub producer_expiry_minutes: Option<u32>,
     /// How old a record is when Kafka's client gets it.
     pub record_age_minutes: u32,
+    /// How each topic misbehaves while its broker is up, or `None` if it does not.
     pub degraded: [Option<Degradation>; TOPICS],
 }
 
@@ -51,32 +71,38 @@ impl Conditions {
     }
 }
 
+/// One transmission of an event to a broker.
 #[derive(Clone, Debug, Hash)]
 pub struct Message {
-    /// `usize::MAX` if the ID is not a number.
+    /// The event's ID, or `usize::MAX` if that is not a number.
     pub event: usize,
-    /// `None` for the dead-letter topic.
+    /// The destination, or `None` for the dead-letter topic.
     pub topic: Option<Topic>,
     pub lane: Lane,
     pub value: Bytes,
+    /// The record's timestamp in microseconds, if it has one.
     pub timestamp: Option<i64>,
     pub broker: Broker,
     pub is_resent: bool,
-    /// Identifies its resend.
+    /// The value of the header `pgoutbox-resent`, which identifies the resend that the message belongs to.
     pub asked_at: Option<Bytes>,
     pub key: Key,
-    /// It was in flight when another relay took over.
+    /// Whether the message was in flight when another relay took over.
     pub is_superseded: bool,
-    /// Its producer was the first that Kafka evicted, so the sink relied on Kafka to reject a gap before it.
+    /// Whether the message came from the first producer that Kafka forgot without warning. It may then be out of order,
+    /// because the sink still relied on Kafka to reject a gap in the sequence numbers.
     pub follows_eviction: bool,
 }
 
+/// Something that happened in a sink or its broker, and that the simulation's checks need to know.
 #[derive(Debug)]
 pub enum Observation {
+    /// The broker has stored the message.
     Written(Message),
     RejectedAsPoison(Message),
-    /// The relay will never learn whether this transmitted event was written, so it may send it again.
+    /// The relay will never learn whether the event with this ID was written, so it may send it again.
     Abandoned(usize),
+    /// The simulation has reached a situation that its coverage statistics count.
     Reached(Reached),
 }
 
@@ -84,36 +110,45 @@ pub enum Observation {
 struct InFlight {
     id: DeliveryId,
     message: Message,
+    /// Whether the broker has stored the message, so that only the acknowledgement is missing.
     is_written: bool,
+    /// The time since the message was enqueued.
     age: Duration,
 }
 
+/// The model of one sink and its broker.
 #[derive(Debug)]
 pub struct Client {
     pub mailbox: Mailbox,
     pub observations: Vec<Observation>,
+    /// How many messages the client has accepted for sending, including retries.
     pub requests: usize,
-    /// The time since a throttling destination accepted a message.
+    /// The time since a degraded destination last accepted a message, by which a throttling one limits its rate.
     rested: Duration,
     broker: Broker,
     conditions: Conditions,
     in_flight: Vec<InFlight>,
-    /// The number of the last report.
+    /// How many reports the client has put into the mailbox, which is also the number of the last one.
     reported: u64,
-    /// Nothing is accepted until the core has taken this report.
+    /// The client accepts no message until the core has taken the report with this number.
     gate: u64,
-    /// The report that announced the partitions.
+    /// The number of the report that announced Kafka's partitions, or `None` while they are unknown.
     metadata_report: Option<u64>,
+    /// The partition count that assigns events to lanes. It follows the broker's only when the relay adopts new lanes.
     partitions: u64,
+    /// Whether each Kafka topic was reported as blocked, so that its lanes accept no events.
     is_closed: [bool; TOPICS],
-    /// Partitions that know this producer's sequence number.
+    /// The partitions that the current producer has written to, and that therefore check its sequence numbers.
     sequenced: Vec<Lane>,
-    /// It stays empty unless the history models Kafka's batches.
+    /// Kafka's batches and sequence numbers. It stays empty unless [`Conditions::has_kafka_batches`] is set.
     producer: Producer,
+    /// Whether the relay has taken back the messages in flight. No new ones are accepted until none is left.
     is_given_back: bool,
+    /// Whether the client has declined a message because it was full, and must report when it has room again.
     owes_room: bool,
 }
 
+/// A handle by which the core and the simulation share one client.
 #[derive(Clone, Debug)]
 pub struct SharedClient(pub Arc<Mutex<Client>>);
 
@@ -143,17 +178,24 @@ impl SharedClient {
 }
 
 impl SinkClient for SharedClient {
+    /// Returns the event's lane, and whether that lane accepts events now.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let client = self.0.lock();
         let hash = event.ordering_key.unwrap_or_else(|| event_id(event) as u64);
         if client.broker == Broker::RabbitMq {
             return (Lane(hash), true);
         }
-        if client.metadata_report.is_none_or(|report| client.mailbox.taken() < report) {
+
+        let core_knows_partitions =
+            client.metadata_report.is_some_and(|report| client.mailbox.taken() >= report);
+        if !core_knows_partitions {
             return (WAITING_LANE, false);
         }
+
         let topic = topic(event);
-        (partition(topic.unwrap_or(TOPICS), hash % client.partitions), !client.has_closed(topic))
+        // The dead-letter topic takes the number after the last ordinary topic.
+        let lane = partition(topic.unwrap_or(TOPICS), hash % client.partitions);
+        (lane, !client.has_closed(topic))
     }
 
     fn has_new_lanes(&self) -> bool {
@@ -173,6 +215,7 @@ impl SinkClient for SharedClient {
         }
     }
 
+    /// Returns the webhook's limit on concurrent requests, which is reached before the client is full.
     fn concurrency(&self) -> Option<usize> {
         self.0.lock().is_webhook().then_some(CAPACITY - 1)
     }
@@ -185,8 +228,9 @@ impl SinkClient for SharedClient {
         self.0.lock().replace_hanging_producer(TIMEOUT);
     }
 
+    /// Returns `false` if the client cannot accept the event now.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        let asked_at = event.headers.iter().find(|(name, _)| *name == "pgoutbox-resent");
+        let resend_header = event.headers.iter().find(|(name, _)| *name == "pgoutbox-resent");
         let message = Message {
             event: event_id(event),
             topic: topic(event),
@@ -194,8 +238,9 @@ impl SinkClient for SharedClient {
             value: event.value.clone().unwrap_or_default(),
             timestamp: event.timestamp_micros,
             broker: self.0.lock().broker,
-            is_resent: asked_at.is_some(),
-            asked_at: asked_at.and_then(|(_, value)| value.cloned()),
+            is_resent: resend_header.is_some(),
+            asked_at: resend_header.and_then(|(_, value)| value.cloned()),
+            // A simulated aggregate ID is one decimal digit.
             key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
             is_superseded: false,
             follows_eviction: false,
@@ -203,18 +248,22 @@ impl SinkClient for SharedClient {
         self.0.lock().enqueue(id, message)
     }
 
+    /// Sends the records that Kafka's pipelining has held back, as far as it now allows.
     fn seal(&mut self) {
         self.0.lock().producer.release_held();
     }
 
+    /// Hands all messages in flight back to the relay, unless that is already in progress.
     fn give_back(&mut self) {
         let mut client = self.0.lock();
-        if std::mem::replace(&mut client.is_given_back, true) {
+        if client.is_given_back {
             return;
         }
+        client.is_given_back = true;
+
         match client.broker {
             Broker::Kafka => client.purge(),
-            // Published messages can still be written and acknowledged.
+            // Messages that were sent to RabbitMQ can still be written and acknowledged.
             Broker::RabbitMq => client.abandon(),
         }
         client.report(Report::Reset(Pace::SlowStart));
@@ -222,6 +271,7 @@ impl SinkClient for SharedClient {
 }
 
 impl Client {
+    /// Returns whether the mailbox has reports that the core has not taken.
     pub fn has_reports(&self) -> bool {
         self.mailbox.taken() < self.reported
     }
@@ -234,17 +284,19 @@ impl Client {
         self.in_flight.len()
     }
 
+    /// Returns the IDs of the events in flight.
     pub fn events_in_flight(&self) -> Vec<usize> {
         self.in_flight.iter().map(|it| it.message.event).collect()
     }
 
-    /// Marks the messages in flight, which can still reach the broker after a takeover.
+    /// Flags the messages in flight when another relay takes over, because they can still reach the broker.
     pub fn supersede(&mut self) {
         for in_flight in &mut self.in_flight {
             in_flight.message.is_superseded = true;
         }
     }
 
+    /// Adopts new conditions, and reports whether the broker went down or came back, and which topics have recovered.
     pub fn update(&mut self, conditions: Conditions) {
         let was_down = self.is_down();
         self.conditions = conditions;
@@ -254,40 +306,48 @@ impl Client {
             (true, false) => self.report(Report::Unblocked { destination: None }),
             _ => {}
         }
+
         for (topic, name) in TOPIC_NAMES.into_iter().enumerate() {
-            if !conditions.refuses(topic) && std::mem::take(&mut self.is_closed[topic]) {
+            if !conditions.refuses(topic) && self.is_closed[topic] {
+                self.is_closed[topic] = false;
                 self.report(Report::Unblocked { destination: Some(name.to_owned()) });
                 self.relane(topic);
             }
         }
     }
 
-    /// The client's background work: fetches metadata, and reports when there is room again.
+    /// Does the client's background work: fetches Kafka's metadata, and reports when there is room again.
     pub fn poll(&mut self) {
         if self.is_down() {
             return;
         }
         if self.broker == Broker::Kafka && self.metadata_report.is_none() {
+            // This makes the core assign the waiting events to their partitions.
             self.report(Report::Relane(WAITING_LANE));
             self.metadata_report = Some(self.reported);
         }
-        if self.in_flight.is_empty() && std::mem::take(&mut self.is_given_back) {
+        if self.in_flight.is_empty() && self.is_given_back {
+            self.is_given_back = false;
             self.report(Report::Room);
             self.gate = self.reported;
         }
-        if self.has_room() && std::mem::take(&mut self.owes_room) {
+        if self.has_room() && self.owes_room {
+            self.owes_room = false;
             self.report(Report::Room);
         }
     }
 
+    /// Lets an unwritten message reach the broker, which stores it or answers with an error.
     pub fn write(&mut self, nth: usize) {
         if self.has_batches() {
             self.write_batch(nth);
             return;
         }
-        let Some(index) = self.lane_head(nth, false) else { return };
+        let Some(index) = self.select_unwritten(nth) else { return };
         let message = self.in_flight[index].message.clone();
-        if let Some(topic) = message.topic.filter(|topic| self.conditions.refuses(*topic)) {
+        if let Some(topic) = message.topic
+            && self.conditions.refuses(topic)
+        {
             self.deny(index, topic);
         } else if let Some(failure) = self.partial_failure(&message) {
             self.complete(index, Outcome::Returned(failure));
@@ -303,21 +363,25 @@ impl Client {
         }
     }
 
+    /// Lets the acknowledgement of a written message reach the client.
     pub fn ack(&mut self, nth: usize) {
         if self.has_batches() {
             self.read_response(nth);
             return;
         }
-        let Some(index) = self.lane_head(nth, true) else { return };
-        self.observations
-            .extend((index > 0).then_some(Observation::Reached(Reached::ReorderedAck)));
-        self.observations
-            .extend(self.is_given_back.then_some(Observation::Reached(Reached::AckAfterGiveBack)));
+        let Some(index) = self.select_written(nth) else { return };
+        if index > 0 {
+            self.observations.push(Observation::Reached(Reached::ReorderedAck));
+        }
+        if self.is_given_back {
+            self.observations.push(Observation::Reached(Reached::AckAfterGiveBack));
+        }
         self.complete(index, Outcome::Acknowledged);
     }
 
+    /// Makes RabbitMQ nack an unwritten message.
     pub fn nack(&mut self, nth: usize) {
-        let Some(index) = self.lane_head(nth, false) else { return };
+        let Some(index) = self.select_unwritten(nth) else { return };
         self.observations.push(Observation::Reached(Reached::Nack));
         self.complete(
             index,
@@ -325,10 +389,12 @@ impl Client {
         );
     }
 
-    /// Loses everything in flight, whether or not the broker has it.
+    /// Replaces the connection or producer. That loses everything in flight, whether or not the broker has it, and the relay
+    /// must enqueue it again at `pace`.
     pub fn reset(&mut self, pace: Pace) {
-        self.observations
-            .extend(self.in_flight.first().map(|_| Observation::Reached(Reached::ResetInFlight)));
+        if !self.in_flight.is_empty() {
+            self.observations.push(Observation::Reached(Reached::ResetInFlight));
+        }
         self.abandon();
         self.in_flight.clear();
         self.sequenced.clear();
@@ -346,8 +412,9 @@ impl Client {
     /// Replaces the producer, and reports the messages that it has not transmitted.
     fn purge(&mut self) {
         let unwritten: Vec<_> = self.in_flight.extract_if(.., |it| !it.is_written).collect();
-        self.observations
-            .extend(unwritten.first().map(|_| Observation::Reached(Reached::Withdrawn)));
+        if !unwritten.is_empty() {
+            self.observations.push(Observation::Reached(Reached::Withdrawn));
+        }
         self.report(Report::Withdrawn(unwritten.iter().map(|it| it.id).collect()));
         self.abandon();
         self.sequenced.clear();
@@ -355,6 +422,7 @@ impl Client {
         self.in_flight = if self.conditions.is_leaky { unwritten } else { Vec::new() };
     }
 
+    /// Returns `false` if the client cannot accept the message now. An unsendable message is accepted and then rejected.
     fn enqueue(&mut self, id: DeliveryId, message: Message) -> bool {
         if self.is_given_back || self.mailbox.taken() < self.gate {
             return false;
@@ -363,11 +431,13 @@ impl Client {
             message.lane != WAITING_LANE && !self.has_closed(message.topic),
             "enqueued in a closed lane"
         );
+
         if !self.has_room() {
             self.observations.push(Observation::Reached(Reached::SinkFull));
             self.owes_room = true;
             return false;
         }
+
         if message.value == payload(Kind::Unsendable) && self.is_poison(&message) {
             self.reject(id, message);
             if self.broker == Broker::Kafka {
@@ -384,15 +454,32 @@ impl Client {
         true
     }
 
-    /// Lanes progress independently of each other, each in order.
+    fn select_unwritten(&self, nth: usize) -> Option<usize> {
+        let is_written = false;
+        self.lane_head(nth, is_written)
+    }
+
+    fn select_written(&self, nth: usize) -> Option<usize> {
+        let is_written = true;
+        self.lane_head(nth, is_written)
+    }
+
+    /// Selects a lane, and returns the index in `in_flight` of its oldest message with this value of `is_written`. Lanes thus
+    /// progress independently of each other, each in order. Returns `None` if the broker is down or that message is delayed.
     fn lane_head(&self, nth: usize, is_written: bool) -> Option<usize> {
-        let candidates =
-            self.in_flight.iter().filter(|it| it.is_written == is_written && !self.is_delayed(it));
-        let lane = select(candidates, nth).filter(|_| !self.is_down())?.message.lane;
-        self.in_flight
+        if self.is_down() {
+            return None;
+        }
+        let candidates = self
+            .in_flight
             .iter()
-            .position(|it| it.is_written == is_written && it.message.lane == lane)
-            .filter(|index| !self.is_delayed(&self.in_flight[*index]))
+            .filter(|entry| entry.is_written == is_written && !self.is_delayed(entry));
+        let lane = select(candidates, nth)?.message.lane;
+        let index = self
+            .in_flight
+            .iter()
+            .position(|entry| entry.is_written == is_written && entry.message.lane == lane)?;
+        if self.is_delayed(&self.in_flight[index]) { None } else { Some(index) }
     }
 
     fn store(&mut self, index: usize) {
@@ -402,6 +489,8 @@ impl Client {
         self.observations.push(Observation::Written(message.clone()));
     }
 
+    /// Fails the message at `index`, whose topic is unavailable or denied. RabbitMQ returns only that message. Kafka blocks
+    /// the whole topic and replaces its producer.
     fn deny(&mut self, index: usize, topic: Topic) {
         let failure = if self.conditions.is_unavailable[topic] {
             Failure::transient("no quorum").unconfirmed()
@@ -410,21 +499,27 @@ impl Client {
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
-            return self.complete(index, Outcome::Returned(self.scoped(failure)));
+            self.complete(index, Outcome::Returned(self.scoped(failure)));
+            return;
         }
+
         self.is_closed[topic] = true;
         self.report(Report::Blocked { destination: Some(TOPIC_NAMES[topic].to_owned()), failure });
         self.reset(Pace::SlowStart);
         self.relane(topic);
     }
 
+    /// Replaces Kafka's producer after the broker has rejected a poison event in `lane`.
     fn fail_producer(&mut self, lane: Lane) {
-        // A partition accepts any sequence number from a producer that it does not know.
+        // A partition accepts any sequence number from a producer that it does not know. If the rejected message was the
+        // producer's first, the next valid one is therefore written despite the gap.
         let next = self
             .in_flight
             .iter()
-            .position(|it| it.message.lane == lane && !self.is_poison(&it.message));
-        if let Some(next) = next.filter(|_| !self.sequenced.contains(&lane)) {
+            .position(|entry| entry.message.lane == lane && !self.is_poison(&entry.message));
+        if let Some(next) = next
+            && !self.sequenced.contains(&lane)
+        {
             self.store(next);
         }
         self.reset(if next.is_some() { Pace::OneByOne } else { Pace::SlowStart });
@@ -438,14 +533,17 @@ impl Client {
         ));
     }
 
+    /// Removes the message at `index` from those in flight, and reports its outcome.
     fn complete(&mut self, index: usize, outcome: Outcome) {
         let id = self.in_flight.remove(index).id;
         self.report(Report::Outcome(id, outcome));
     }
 
+    /// Tells the core to look up the lane again for every event that waits for a partition of `topic`.
     fn relane(&mut self, topic: Topic) {
-        (0..self.partitions)
-            .for_each(|number| self.report(Report::Relane(partition(topic, number))));
+        for number in 0..self.partitions {
+            self.report(Report::Relane(partition(topic, number)));
+        }
     }
 
     fn report(&mut self, report: Report) {
@@ -453,10 +551,11 @@ impl Client {
         self.reported += 1;
     }
 
-    /// The dead-letter topic accepts what only a broker rejected.
+    /// Returns whether the message will be rejected. The client rejects `Kind::Unsendable` for every topic. The broker
+    /// rejects `Kind::Poison`, except in the dead-letter topic.
     fn is_poison(&self, message: &Message) -> bool {
         let is_invalid = message.value == payload(Kind::Unsendable)
-            || message.value == payload(Kind::Poison) && message.topic.is_some();
+            || (message.value == payload(Kind::Poison) && message.topic.is_some());
         is_invalid && !self.conditions.accepts_poison
     }
 
@@ -464,6 +563,7 @@ impl Client {
         self.conditions.is_down[self.broker as usize]
     }
 
+    /// Returns whether `topic` was reported as blocked. The dead-letter topic, `None`, never is.
     fn has_closed(&self, topic: Option<Topic>) -> bool {
         topic.is_some_and(|topic| self.is_closed[topic])
     }
@@ -473,6 +573,7 @@ fn partition(topic: Topic, number: u64) -> Lane {
     Lane(topic as u64 * MAX_PARTITIONS + number)
 }
 
+/// Returns the event's topic, or `None` for the dead-letter topic.
 fn topic(event: &RoutedEvent) -> Option<Topic> {
     let name = event.destination.name();
     TOPIC_NAMES.iter().position(|known| *known == name)

@@ -1,6 +1,9 @@
-//! A write-ahead log with one replication slot. An event's ID is its index in commit order.
+//! Models the simulation's source: a write-ahead log with one replication slot. An event's ID is its index in commit
+//! order.
 //!
-//! A table read takes the oldest unconfirmed events out of the log, and numbers them just below the slot's position.
+//! A *table read* stands for a backfill. It takes the oldest unconfirmed events out of the log, and gives them new places
+//! at the LSN just below the slot's. A `Position` consists of an LSN and a row count, which is 0 outside a table read.
+//!
 //! While the synchronous standby is missing, the slot streams new commits, but queries do not see them.
 
 use std::ops::Range;
@@ -14,53 +17,64 @@ use crate::actions::{Key, Kind, Topic};
 use crate::fixtures::{row, transaction};
 use crate::store::Log;
 
-/// The most changes in one batch.
+/// The maximum number of changes that the source sends in one batch.
 pub const MAX_BATCH: usize = 4;
 
-/// Events alone never reach it, and a tenth of it pays for one parked event.
+/// The relay's WAL budget in bytes. The simulated events alone never exceed it. The relay may spend a tenth of an
+/// outage's WAL on parked events, and a tenth of this budget is enough for one.
 pub const WAL_BUDGET: u64 = 10_000;
 
 /// The transaction ID of the rows of a table read, as after a restore from another server. It never becomes visible.
 pub const FOREIGN_XID: u32 = u32::MAX;
 
-/// Leaves an LSN for table reads between a commit and its end.
+/// How far one transaction advances the log. From the previous end, its commit is at +1 and its own end at +3, which
+/// leaves +2 for the rows of a table read.
 const RECORD: u64 = 3;
 
+/// A committed event.
 pub struct Event {
     pub key: Key,
     pub topic: Topic,
+    /// Whether the event is valid, or why it will not be delivered.
     pub kind: Kind,
     pub place: Place,
     pub transaction: Transaction,
     pub row: OutboxEvent,
 }
 
+/// A message of the replication stream.
 enum Entry {
     Begin,
+    /// The insert of the event with this ID.
     Event(usize),
     Commit,
 }
 
 #[derive(Default)]
 pub struct Wal {
+    /// All committed events, indexed by ID.
     pub events: Vec<Event>,
+    /// The events of the application's open transaction.
     pub uncommitted: Vec<(Key, Topic, Kind)>,
-    /// During a table read, its stored cursor.
+    /// The slot's confirmed position or, during a table read, the stored cursor of that read.
     pub slot: Position,
     /// The IDs of the events of an unfinished table read.
     pub table_read: Option<Range<usize>>,
+    /// How many rows all table reads so far have taken, which is the ordinal of the next such row.
     rows_read: u32,
-    /// While the synchronous standby is missing: queries do not see the commits after this LSN.
+    /// The LSN after which queries see no commits, or `None` while the synchronous standby is present.
     visible_until: Option<u64>,
-    /// Each with the LSN of its commit record.
+    /// The messages that the slot streams, each with the commit LSN of its transaction.
     entries: Vec<(u64, Entry)>,
+    /// The LSN at which the log ends.
     end: u64,
 }
 
 /// One replication connection.
 pub struct Stream {
+    /// The index in `Wal::entries` of the next message to send.
     next: usize,
-    /// The start, and every commit and keepalive position sent since.
+    /// The start position, and every commit and keepalive position sent since.
     pub positions: Vec<Position>,
     /// The IDs of the events sent.
     pub events: Range<usize>,
@@ -79,14 +93,17 @@ impl Wal {
         self.end()
     }
 
+    /// Appends at least `bytes` of WAL that contains no events.
     pub fn write_other(&mut self, bytes: u64) {
         self.end += bytes.next_multiple_of(RECORD);
     }
 
+    /// Commits the application's open transaction, unless it is empty.
     pub fn commit(&mut self) {
         if self.uncommitted.is_empty() {
             return;
         }
+
         let lsn = self.end + 1;
         self.entries.push((lsn, Entry::Begin));
         for (ordinal, (key, topic, kind)) in (0..).zip(self.uncommitted.drain(..)) {
@@ -114,7 +131,8 @@ impl Wal {
         self.visible_until = None;
     }
 
-    /// The position up to which the standby has every write. `None` while it is missing, and for a table read, which has no barriers.
+    /// Returns the position up to which the standby has every write. Returns `None` while it is missing, and during a table
+    /// read, which has no barriers.
     pub fn durable_position(&self) -> Option<Position> {
         let is_standby_missing = self.visible_until.is_some();
         if is_standby_missing { None } else { self.barrier() }
@@ -127,17 +145,18 @@ impl Wal {
         }
     }
 
-    /// The ID of a streamed transaction is the LSN of its commit.
+    /// Returns whether queries see a transaction. In this model, a streamed transaction's ID is the LSN of its commit.
     pub fn is_visible(&self, xid: u32) -> bool {
         u64::from(xid) <= self.visible_until.unwrap_or(self.end)
     }
 
-    /// Queries see the rows of this many events.
+    /// Returns the number of events whose rows queries can see.
     pub fn visible_events(&self) -> usize {
         let last_commit = Lsn::new(self.visible_until.unwrap_or(self.end));
         self.events.partition_point(|event| event.place.commit_lsn <= last_commit)
     }
 
+    /// Removes the events `ids` from the stream, so that they are read from the table, and sets the cursor before them.
     pub fn begin_table_read(&mut self, ids: Range<usize>) {
         let lsn = self.slot.lsn().as_u64() - 1;
         self.slot = Position::new(lsn, self.rows_read.into());
@@ -151,20 +170,26 @@ impl Wal {
         self.table_read = Some(ids);
     }
 
+    /// Returns the slot to the LSN that it had before the table read.
     pub fn end_table_read(&mut self) {
         self.slot = Position::new(self.slot.lsn().as_u64() + 1, 0);
         self.table_read = None;
     }
 
-    /// The last position that the current source can send.
+    /// Returns the last position that the table read, or else the stream, can send.
     pub fn source_end(&self) -> Position {
-        self.table_read.as_ref().map_or(self.end(), |ids| after_row(self.events[ids.end - 1].place))
+        match &self.table_read {
+            Some(ids) => after_row(self.events[ids.end - 1].place),
+            None => self.end(),
+        }
     }
 
+    /// Returns the number of events before `position`, which is also the ID of the next one.
     pub fn events_before(&self, position: Position) -> usize {
         self.events.partition_point(|event| event.place < position.next_row())
     }
 
+    /// Opens a connection that reads from `start`.
     pub fn stream(&self, start: Position) -> Stream {
         let next = self.entries.partition_point(|(lsn, _)| Lsn::new(*lsn) < start.lsn());
         let first = self.events_before(start);
@@ -183,10 +208,13 @@ impl Log for Wal {
 }
 
 impl Stream {
+    /// Returns the last position that the relay has received.
     pub fn received(&self) -> Position {
         *self.positions.last().unwrap()
     }
 
+    /// Returns the next batch: up to `limit` changes, or a keepalive at the end of the log. A table read sends each row as a
+    /// transaction of its own.
     pub fn read(&mut self, wal: &Wal, limit: usize) -> Vec<Change> {
         if wal.table_read.is_some() {
             let Event { place, transaction, row, .. } = &wal.events[self.events.end];
@@ -198,32 +226,41 @@ impl Stream {
                 Change::Commit(self.received()),
             ];
         }
+
         if self.next == wal.entries.len() {
             self.positions.push(wal.end());
             return vec![Change::Progress(wal.end())];
         }
+
         let entries = wal.entries[self.next..].iter().take(limit);
         self.next += entries.len();
-        let change = |(lsn, entry): &(u64, Entry)| match entry {
-            Entry::Begin => {
-                // A table read may have taken the transaction's first events.
-                let next = wal.events.get(self.events.end);
-                let ordinal = next.map_or(0, |event| event.place.ordinal);
-                Change::Begin(transaction(*lsn), ordinal, ReadFrom::Stream)
-            }
-            Entry::Event(id) => {
-                self.events.end = id + 1;
-                Change::Event(wal.events[*id].row.clone())
-            }
-            Entry::Commit => {
-                self.positions.push(Position::new(lsn + RECORD - 1, 0));
-                Change::Commit(self.received())
-            }
-        };
-        entries.map(change).collect()
+        let mut changes = Vec::new();
+        for (lsn, entry) in entries {
+            let change = match entry {
+                Entry::Begin => {
+                    // A table read may have taken the transaction's first events.
+                    let next_event = wal.events.get(self.events.end);
+                    let ordinal = next_event.map_or(0, |event| event.place.ordinal);
+                    Change::Begin(transaction(*lsn), ordinal, ReadFrom::Stream)
+                }
+                Entry::Event(id) => {
+                    self.events.end = id + 1;
+                    Change::Event(wal.events[*id].row.clone())
+                }
+                Entry::Commit => {
+                    // The commit LSN is one byte past the transaction's start.
+                    let transaction_end = lsn + RECORD - 1;
+                    self.positions.push(Position::new(transaction_end, 0));
+                    Change::Commit(self.received())
+                }
+            };
+            changes.push(change);
+        }
+        changes
     }
 }
 
+/// Returns the cursor of a table read that has just read the row at `place`.
 fn after_row(place: Place) -> Position {
     Position::new(place.commit_lsn.as_u64(), u64::from(place.ordinal) + 1)
 }

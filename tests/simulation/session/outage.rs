@@ -1,4 +1,5 @@
-//! The invariants of an outage: the relay is `blocked` and parks nothing until the lag exceeds the WAL budget.
+//! Runs the actions `Outage` and `LongOutage` of a simulated session, and checks the invariants of an outage: the relay
+//! is `blocked`, and parks nothing until the slot's lag exceeds the WAL budget.
 
 use std::time::Duration;
 
@@ -10,28 +11,49 @@ use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
 use crate::source::WAL_BUDGET;
 
+/// The events of an outage are spread evenly over this many ordering keys.
+const KEY_COUNT: u8 = 3;
+/// The simulated time that passes in each round of an outage, so that the relay's timers expire.
+const ROUND_DURATION: Duration = Duration::from_secs(11);
+
 impl Session<'_, '_> {
-    /// Returns whether it took place.
+    /// Makes every destination fail, commits `events` events for `broker`, and checks that the relay is blocked and has
+    /// parked nothing. The topics of `broker` become unavailable, and the other broker goes down. If `is_down` is set,
+    /// `broker` goes down too.
+    ///
+    /// Returns `false` if nothing was checked, because `broker` has no topic, the relay was busy, or the session ended.
     pub(super) fn outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked<bool> {
         let topics = (0..TOPICS).filter(|topic| self.world.routing.broker(*topic) == Some(broker));
         let topics: Vec<_> = topics.collect();
-        let Some(&topic) = topics.first().filter(|_| self.is_at_rest()) else { return Ok(false) };
-        // Earlier failures are forgotten.
+        let Some(&topic) = topics.first() else { return Ok(false) };
+        if !self.is_at_rest() {
+            return Ok(false);
+        }
+
+        // Wait for the longest backoff, so that the relay forgets earlier failures.
         self.wait(Duration::from_secs(600))?;
-        self.change(|it| {
-            it.is_down = Broker::ALL.map(|other| is_down || other != broker);
-            topics.iter().for_each(|topic| it.is_unavailable[*topic] = true);
+        self.change(|conditions| {
+            conditions.is_down = Broker::ALL.map(|other| is_down || other != broker);
+            for topic in &topics {
+                conditions.is_unavailable[*topic] = true;
+            }
         });
         self.take_reports()?;
-        self.world.wal.uncommitted.extend((0..events).map(|nth| (nth % 3, topic, Kind::Valid)));
+
+        // Four rounds outlast the 30 s for which the relay holds an event before it would park it.
+        self.world
+            .wal
+            .uncommitted
+            .extend((0..events).map(|nth| (nth % KEY_COUNT, topic, Kind::Valid)));
         for _ in 0..4 {
             self.apply(Action::Run)?;
-            self.wait(Duration::from_secs(11))?;
+            self.wait(ROUND_DURATION)?;
         }
-        // A new partition ends the session.
+        // The session has ended if the relay noticed a partition that an earlier action had added.
         if !self.core.is_running() {
             return Ok(false);
         }
+
         self.world.coverage.mark(Reached::Outage);
         let state = self.effects.status.as_ref().map(|status| status.state.name());
         ensure!(Outage, state == Some("blocked"), "the state is {state:?} during an outage");
@@ -40,20 +62,29 @@ impl Session<'_, '_> {
         Ok(true)
     }
 
+    /// Continues [`Self::run_outage`] with unrelated WAL that exceeds the WAL budget. The relay must then park the events
+    /// and confirm them, unless its policy is to halt, its store is too small, or it is looking ahead.
     pub(super) fn long_outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked {
         if !self.outage(broker, events, is_down)? {
             return Ok(());
         }
-        // The cap pays for one event. Earlier ones of its key must follow when their sink returns them.
-        let of_one_key = usize::from(events.div_ceil(3));
-        for (wal, most) in [(WAL_BUDGET, of_one_key), (100 * WAL_BUDGET, usize::MAX)] {
-            self.world.wal.write_other(wal);
+
+        // Parked events are capped at a tenth of the WAL written during the outage. One budget's worth of WAL allows one
+        // event, but the earlier events of its key must be parked too when their sink returns them. A hundred budgets allow
+        // all events.
+        let events_per_key = usize::from(events.div_ceil(KEY_COUNT));
+        for (wal_bytes, max_parked) in
+            [(WAL_BUDGET, events_per_key), (100 * WAL_BUDGET, usize::MAX)]
+        {
+            self.world.wal.write_other(wal_bytes);
+            // Give the relay ample time to park as much as it may.
             for _ in 0..20 {
-                self.wait(Duration::from_secs(11))?;
+                self.wait(ROUND_DURATION)?;
                 self.apply(Action::Run)?;
             }
-            ensure!(Outage, self.world.store.rows.len() <= most, "parking exceeded its cap");
+            ensure!(Outage, self.world.store.rows.len() <= max_parked, "parking exceeded its cap");
         }
+
         if self.world.has(Setting::Refused("halt")) {
             ensure!(Outage, self.world.store.rows.is_empty(), "events were parked behind a halt");
         } else if self.core.is_running()
@@ -68,21 +99,20 @@ impl Session<'_, '_> {
         Ok(())
     }
 
+    /// Returns the state of the WAL budget in the relay's latest status.
     pub(super) fn budget_state(&self) -> BudgetState {
         self.effects.status.as_ref().and_then(|it| it.wal_budget).unwrap_or_default().state
     }
 
+    /// Checks that the confirmed position has passed every committed event.
     pub(super) fn expect_confirmed(&self) -> Checked {
         let confirmed = self.world.wal.events_before(self.effects.confirm);
-        ensure!(
-            Isolation,
-            confirmed == self.world.facts.len(),
-            "event {confirmed} holds the stream"
-        );
+        let committed = self.world.facts.len();
+        ensure!(Isolation, confirmed == committed, "event {confirmed} holds the stream");
         Ok(())
     }
 
-    /// Whether there is no fault and nothing to do.
+    /// Returns whether the relay has no work left and no fault is active.
     pub(super) fn is_at_rest(&self) -> bool {
         let world = &*self.world;
         self.undrained().is_none()

@@ -1,6 +1,8 @@
-//! While the destinations accept events, no key starves and the confirmed position keeps moving.
+//! Runs the action `ExpectSteadyCatchUp` of a simulated session. It checks that no key starves and that the confirmed
+//! position keeps moving while the destinations accept events.
 //!
-//! The checks at the end of a history cannot see either fault, because both disappear once the backlog is delivered.
+//! The checks at the end of a simulation cannot see either fault, because both disappear once the backlog is delivered.
+//! Time is counted in *rounds*. In one round, the source, each sink and the store answer once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,22 +12,24 @@ use super::Session;
 use crate::actions::{Action, Key};
 use crate::checks::{Checked, ensure};
 
-/// A key that waits for longer is starving. In one round, the source, each sink and the store answer once.
+/// A key that waits for more rounds than this is starving.
 const MAX_ROUNDS_WITHOUT_DELIVERY: usize = 6;
-/// The confirmed position may stand still for this many rounds. It must wait for the slowest event of a transaction, and for receipts.
+/// The confirmed position may stand still for this many rounds. It must wait for the slowest event of a transaction,
+/// and for receipts.
 const MAX_ROUNDS_WITHOUT_CONFIRMATION: usize = 10;
 
 impl Session<'_, '_> {
-    /// Runs rounds until every event is delivered.
+    /// Runs rounds until the brokers have written every event, and checks both limits after each round.
     pub(super) fn expect_steady_catch_up(&mut self) -> Checked {
         let mut rounds_without_delivery = BTreeMap::<Key, usize>::new();
         let mut rounds_without_confirmation = 0;
+        // `world.facts` has one entry for each committed event.
         while self.world.facts.iter().any(|facts| !facts.is_written) {
-            let earlier_messages = self.world.messages.len();
+            let earlier_message_count = self.world.messages.len();
             let earlier_position = self.effects.confirm;
             self.run_round()?;
 
-            let messages = &self.world.messages[earlier_messages..];
+            let messages = &self.world.messages[earlier_message_count..];
             let served_keys: BTreeSet<Key> = messages.iter().map(|message| message.key).collect();
             rounds_without_delivery.retain(|key, _| !served_keys.contains(key));
             for key in self.keys_with_undelivered_events().difference(&served_keys) {
@@ -60,7 +64,8 @@ impl Session<'_, '_> {
         self.apply(Action::Run)
     }
 
-    /// The keys of the undelivered events that the relay has read or parked. An unread event waits for room in the window, and is not starving.
+    /// Returns the keys of the undelivered events that the relay has read or parked. An unread event waits for room in the
+    /// window, and is not starving.
     fn keys_with_undelivered_events(&self) -> BTreeSet<Key> {
         let events = self.world.wal.events.iter().zip(&self.world.facts);
         let read = events.take(self.stream.events.end);

@@ -1,4 +1,7 @@
-//! A degraded destination delays other events only once and briefly, and is not flooded with retries.
+//! Runs the action `Isolate` of a simulated session. It checks that a degraded destination delays other events only
+//! once and briefly, and is not flooded with retries.
+//!
+//! A destination is *degraded* if it hangs, is slow, throttles, or fails for some keys while its broker is up.
 
 use std::time::Duration;
 
@@ -11,22 +14,33 @@ use crate::coverage::Reached;
 use crate::sinks::TIMEOUT;
 
 const SECOND: Duration = Duration::from_secs(1);
+/// The ordering key of the events that must not be delayed.
+const HEALTHY_KEY: Key = 0;
 
 impl Session<'_, '_> {
-    pub(super) fn isolate(&mut self, topic: Topic, how: Degradation) -> Checked {
+    /// Degrades `topic`, and runs the check for that kind of degradation. The check is skipped if the relay is busy or has
+    /// another fault.
+    pub(super) fn isolate(&mut self, topic: Topic, degradation: Degradation) -> Checked {
         self.apply(Action::Run)?;
-        // These settings ask for delays.
-        let may_wait = [Setting::SmallStore, Setting::RateLimit, Setting::Refused("halt")];
-        if !self.is_at_rest() || may_wait.into_iter().any(|it| self.world.has(it)) {
+        // With these settings, healthy events are expected to wait.
+        let delaying_settings = [Setting::SmallStore, Setting::RateLimit, Setting::Refused("halt")];
+        if !self.is_at_rest() || delaying_settings.into_iter().any(|it| self.world.has(it)) {
             return Ok(());
         }
+
+        // With `Setting::Webhook`, the model of RabbitMQ acts as the webhook.
         let is_webhook = self.world.has(Setting::Webhook) && Broker::of(topic) == Broker::RabbitMq;
-        self.apply(Action::Degrade(topic, how))?;
-        match how {
+        self.apply(Action::Degrade(topic, degradation))?;
+        match degradation {
             Degradation::Hangs => self.beside_hanging(topic)?,
-            Degradation::Slow => self.under_backpressure(topic, 20, TICK)?,
+            Degradation::Slow => {
+                let event_count = 20;
+                self.under_backpressure(topic, event_count, TICK)?;
+            }
             Degradation::Throttles if is_webhook => {
-                self.under_backpressure(topic, 70, TICK / 10)?;
+                let event_count = 70;
+                // A throttling destination accepts several events per tick, so the clock needs finer steps.
+                self.under_backpressure(topic, event_count, TICK / 10)?;
             }
             Degradation::FailsKeys(_) if is_webhook => self.beside_failing_keys(topic)?,
             _ => return Ok(()),
@@ -35,27 +49,31 @@ impl Session<'_, '_> {
         Ok(())
     }
 
+    /// Overfills the window with events for the hanging `topic`, and then sends one event to each of the other topics. Only
+    /// the first of those may have to wait for the sink's timeout.
     fn beside_hanging(&mut self, topic: Topic) -> Checked {
         let window = self.world.config.source.limits().window_events;
         self.insert(vec![NO_KEY; window + 8], topic);
-        for (offset, limit) in [(1, TIMEOUT + 10 * SECOND), (2, SECOND), (3, SECOND)] {
+        for (topic_offset, max_delay) in [(1, TIMEOUT + 10 * SECOND), (2, SECOND), (3, SECOND)] {
             self.insert([NO_KEY], topic);
-            let healthy = self.insert([0], (topic + offset) % TOPICS);
-            self.expect_written(healthy, limit, TICK)?;
+            let healthy = self.insert([HEALTHY_KEY], (topic + topic_offset) % TOPICS);
+            self.expect_written(healthy, max_delay, TICK)?;
         }
         Ok(())
     }
 
-    /// Progress is not failure.
+    /// Sends `count` events to a slow or throttling `topic`, advancing the clock by `step` at a time. The topic makes
+    /// progress, so the relay must neither park nor become blocked, and must retry at most every second event.
     fn under_backpressure(&mut self, topic: Topic, count: usize, step: Duration) -> Checked {
-        let last = self.insert(vec![NO_KEY; count], topic);
-        for id in last + 1 - count..=last {
+        let last_id = self.insert(vec![NO_KEY; count], topic);
+        for id in last_id + 1 - count..=last_id {
             self.expect_written(id, 10 * SECOND, step)?;
-            let is_calm = self.world.store.rows.is_empty() && !self.is_blocked();
-            ensure!(Timeliness, is_calm, "a slow destination counts as failing");
+            let is_treated_as_healthy = self.world.store.rows.is_empty() && !self.is_blocked();
+            ensure!(Timeliness, is_treated_as_healthy, "a slow destination counts as failing");
         }
+
         let requests = self.clients[Broker::of(topic) as usize].0.lock().requests;
-        // The limit takes up to 80 requests to find the rate.
+        // The relay's adaptive request limit may take up to 80 more requests to find the destination's rate.
         ensure!(
             Timeliness,
             requests <= count * 3 / 2 + 80,
@@ -64,47 +82,62 @@ impl Session<'_, '_> {
         Ok(())
     }
 
+    /// Makes the webhook fail for three keys. Another key must stay timely, and the failing retries must not be mistaken
+    /// for an outage.
     fn beside_failing_keys(&mut self, topic: Topic) -> Checked {
+        // With Kafka down, only the webhook can show the relay that there is no outage.
         self.apply(Action::BrokerDown(Broker::Kafka))?;
+        // Keys from 5 up fail, and keys 5, 6 and 7 get one event each.
         self.apply(Action::Degrade(topic, Degradation::FailsKeys(5)))?;
-        let last = self.insert(5..8, topic);
+        let event_of_key_7 = self.insert(5..8, topic);
+        let event_of_key_5 = event_of_key_7 - 2;
+
         for round in 0..20 {
-            let healthy = self.insert([0], topic);
+            let healthy = self.insert([HEALTHY_KEY], topic);
             self.expect_written(healthy, SECOND, TICK)?;
-            (0..3).try_for_each(|_| self.pass(SECOND))?;
+            for _ in 0..3 {
+                self.pass(SECOND)?;
+            }
+            // The relay has two rounds to learn that only some keys fail.
             ensure!(Timeliness, round < 2 || !self.is_blocked(), "a key's repeats are an outage");
         }
         self.expect_confirmed()?;
+
+        // Key 5 recovers. Its event must be retried within about half a minute, although the other two still fail.
         self.apply(Action::Degrade(topic, Degradation::FailsKeys(6)))?;
-        self.expect_written(last - 2, 32 * SECOND, SECOND)
+        self.expect_written(event_of_key_5, 32 * SECOND, SECOND)
     }
 
-    /// Returns the last ID.
+    /// Commits one event to `topic` for each of `keys`, and returns the ID of the last event.
     fn insert(&mut self, keys: impl IntoIterator<Item = Key>, topic: Topic) -> usize {
         self.world.wal.uncommitted.extend(keys.into_iter().map(|key| (key, topic, Kind::Valid)));
         self.world.commit();
         self.world.facts.len() - 1
     }
 
-    fn expect_written(&mut self, id: usize, limit: Duration, step: Duration) -> Checked {
-        let deadline = self.world.now.instant + limit;
+    /// Advances the clock by `step` at a time until the broker has written event `id`. Fails after `max_delay`.
+    fn expect_written(&mut self, id: usize, max_delay: Duration, step: Duration) -> Checked {
+        let deadline = self.world.now.instant + max_delay;
         while !self.world.facts[id].is_written {
             ensure!(
                 Timeliness,
                 self.world.now.instant < deadline,
-                "event {id} is over {limit:?} late"
+                "event {id} is over {max_delay:?} late"
             );
             self.pass(step)?;
         }
         Ok(())
     }
 
+    /// Advances the clock by `step`, and lets the source, the sinks and the store answer twice.
     fn pass(&mut self, step: Duration) -> Checked {
         self.wait(step)?;
+        // A wait that is shorter than a tick does not tick the core.
         if step < TICK {
             self.step(Input::Tick(Health::default()))?;
         }
-        (0..2).try_for_each(|_| self.apply(Action::Run))
+        self.apply(Action::Run)?;
+        self.apply(Action::Run)
     }
 
     fn is_blocked(&self) -> bool {

@@ -1,7 +1,17 @@
-//! Kafka's batches, for histories with `Setting::KafkaBatches`: librdkafka's retries, and a broker that can forget the producer.
+//! Models Kafka's record batches, for simulations with `Setting::KafkaBatches`: librdkafka's retries, and a broker that
+//! can forget an idempotent producer. The broker forgets it either by *expiry*, when its last record is too old, or by
+//! *eviction*, which the sink cannot foresee.
 //!
-//! The production [`PartitionPipelines`] decides when an event is sent, and whether its delivery report counts. A batch moves from `Queued`
-//! through `Sent` to `Answered`, and a retriable error returns it to `Queued`.
+//! The production [`PartitionPipelines`] decides when an event is sent, and whether its delivery report counts. A batch
+//! has these states:
+//!
+//! ```text
+//! Queued ──▶ Sent ──▶ Answered ── success ──▶ reported and removed
+//!    ▲                    │
+//!    └── retriable error ─┘
+//! ```
+//!
+//! A parameter `nth` selects the partition of one of the eligible batches, modulo their number.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +28,7 @@ use crate::coverage::Reached;
 use crate::fixtures::select;
 
 const MINUTE_MS: i64 = 60_000;
-/// The broker's `producer.id.expiration.ms`, unless the history sets it.
+/// The broker's `producer.id.expiration.ms`, unless the simulation's settings override it.
 const DEFAULT_EXPIRY_MINUTES: u32 = 120;
 const BATCH_LIMIT: BatchLimit = BatchLimit { records: 2, bytes: usize::MAX };
 /// The offset with which librdkafka reports a failed batch once a later one has succeeded.
@@ -32,12 +42,15 @@ pub(super) struct Producer {
     pipelines: PartitionPipelines<()>,
     /// The batches that have no delivery report yet, oldest first.
     batches: Vec<RecordBatch>,
+    /// The sequence number that the producer gives to each partition's next record.
     next_sequences: BTreeMap<Lane, i64>,
+    /// What each partition remembers about the producer. A partition that does not know it has no entry.
     broker_states: BTreeMap<Lane, ProducerState>,
     /// The offset of each partition's next record.
     end_offsets: BTreeMap<Lane, i64>,
     was_evicted: bool,
-    /// Only the first eviction excuses a reordering, because the sink must learn from it.
+    /// Whether an earlier producer of this sink was evicted. The checks tolerate reordered events only after the first
+    /// eviction, because the sink must learn from it.
     was_predecessor_evicted: bool,
 }
 
@@ -55,12 +68,12 @@ struct RecordBatch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatchState {
+    /// The batch waits for its retry, or behind another batch that does.
     Queued,
+    /// The batch is on its way to the broker.
     Sent,
     /// The client has yet to read the response. Any error is retriable.
-    Answered {
-        is_success: bool,
-    },
+    Answered { is_success: bool },
 }
 
 /// What one partition remembers about the producer.
@@ -70,6 +83,7 @@ struct ProducerState {
     last_timestamp_ms: i64,
 }
 
+/// What the broker decides from a batch's first sequence number.
 enum SequenceVerdict {
     Append,
     Duplicate,
@@ -77,18 +91,19 @@ enum SequenceVerdict {
 }
 
 impl Client {
-    /// The broker answers a partition's next batch with a retriable error.
+    /// Makes the broker answer a partition's next batch with a retriable error.
     pub fn fail_batch(&mut self, nth: usize, error: BatchError) {
         let Some(index) = self.select_batch(nth, |state| state == BatchState::Sent) else { return };
         if error == BatchError::TimedOutAfterAppend {
             self.handle_batch(index);
         }
-        // A rejection has replaced the producer, and left no batches.
+        // The batch is gone if the broker has just rejected it, because that replaces the producer.
         if let Some(batch) = self.producer.batches.get_mut(index) {
             batch.state = BatchState::Answered { is_success: false };
         }
     }
 
+    /// Makes every partition forget the producer, however recent its records are.
     pub fn evict_producer(&mut self) {
         self.producer.broker_states.clear();
         self.producer.was_evicted = true;
@@ -103,7 +118,8 @@ impl Client {
         i64::from(minutes) * MINUTE_MS
     }
 
-    /// Sends the event in a batch of its own, as librdkafka may with `linger.ms=0`, or holds it.
+    /// Sends the event in a batch of its own, as librdkafka may with `linger.ms=0`. If its partition may not have another
+    /// batch in flight, the event is held until [`Producer::release_held`].
     pub(super) fn submit(&mut self, id: DeliveryId, lane: Lane) {
         let now_ms = self.producer.now_ms;
         let expiry = ProducerExpiry::AfterMs(self.producer_expiry_ms());
@@ -119,14 +135,14 @@ impl Client {
         }
     }
 
-    /// A partition's next batch reaches the broker.
+    /// Lets a partition's next batch reach the broker.
     pub(super) fn write_batch(&mut self, nth: usize) {
         if let Some(index) = self.select_batch(nth, |state| state == BatchState::Sent) {
             self.handle_batch(index);
         }
     }
 
-    /// The client reads a partition's next response.
+    /// Reads a partition's next response, and reports the batch or queues it for a retry.
     pub(super) fn read_response(&mut self, nth: usize) {
         let is_answered = |state: BatchState| matches!(state, BatchState::Answered { .. });
         let Some(index) = self.select_batch(nth, is_answered) else { return };
@@ -140,7 +156,8 @@ impl Client {
         self.producer.release_held();
     }
 
-    /// Advances the producer's clock, and replaces a producer whose batches have become stale, as the sink's driver does.
+    /// Advances the producer's clock. Like the sink's driver, it replaces the producer if batches have been in flight for so
+    /// long that the broker might forget it.
     pub(super) fn age_batches(&mut self, duration: Duration) {
         self.producer.now_ms += duration.as_millis() as i64;
         if self.producer.pipelines.has_stale_batches(self.producer.now_ms) {
@@ -163,17 +180,17 @@ impl Client {
         batches.iter().position(|batch| batch.lane == lane && is_wanted(batch.state))
     }
 
-    /// Plays the broker's part.
+    /// Handles the batch at `index` as the broker would: appends it, recognizes it as a duplicate, or rejects it.
     fn handle_batch(&mut self, index: usize) {
         let batch = self.producer.batches[index].clone();
-        let first = self.position_of(batch.ids[0]);
-        if let Some(topic) = self.in_flight[first].message.topic
+        let first_message_index = self.position_of(batch.ids[0]);
+        if let Some(topic) = self.in_flight[first_message_index].message.topic
             && self.conditions.refuses(topic)
         {
-            self.deny(first, topic);
+            self.deny(first_message_index, topic);
             return;
         }
-        // Every request is preceded by a sweep, which is the worst case.
+        // The broker looks for expired producers before every request, which is the worst case.
         if self.producer.has_expired(batch.lane, self.producer_expiry_ms()) {
             self.producer.broker_states.remove(&batch.lane);
             self.observations.push(Observation::Reached(Reached::ProducerExpired));
@@ -202,7 +219,8 @@ impl Client {
         batch.ids.iter().any(|id| self.is_poison(&self.in_flight[self.position_of(*id)].message))
     }
 
-    /// A rejection identifies the poison event only if that was alone in its batch.
+    /// Rejects a batch that contains a poison event, and replaces the producer. That identifies the event only if it was
+    /// alone in its batch. Otherwise, the relay must send the events again one by one.
     fn reject_batch(&mut self, batch: &RecordBatch) {
         let &[id] = batch.ids.as_slice() else {
             self.reset(Pace::OneByOne);
@@ -211,12 +229,14 @@ impl Client {
         let position = self.position_of(id);
         let rejected = self.in_flight.remove(position);
         if rejected.is_written {
+            // An earlier attempt was written, which the relay will never learn.
             self.observations.push(Observation::Abandoned(rejected.message.event));
         }
         self.reject(id, rejected.message);
         self.reset(Pace::SlowStart);
     }
 
+    /// Stores the batch's records, and updates what their partition remembers about the producer.
     fn append_batch(&mut self, batch: &RecordBatch) {
         for id in &batch.ids {
             let position = self.position_of(*id);
@@ -264,14 +284,14 @@ impl Client {
         }
     }
 
-    /// The index of an event among the messages in flight.
+    /// Returns the index of an event among the messages in flight.
     fn position_of(&self, id: DeliveryId) -> usize {
         self.in_flight.iter().position(|it| it.id == id).expect("a batched event is in flight")
     }
 }
 
 impl Producer {
-    /// The producer that replaces this one.
+    /// Returns the producer that replaces this one. It inherits what the sink has learned about the broker's expiry.
     pub(super) fn successor(&self) -> Self {
         let was_predecessor_evicted = self.was_evicted || self.was_predecessor_evicted;
         let mut successor = Self { was_predecessor_evicted, ..Self::default() };
@@ -279,6 +299,7 @@ impl Producer {
         successor
     }
 
+    /// Sends the held records of every partition that may now have more batches in flight.
     pub(super) fn release_held(&mut self) {
         let lanes: Vec<Lane> =
             self.pipelines.releasable(self.now_ms).map(|(lane, _)| lane).collect();
@@ -286,6 +307,7 @@ impl Producer {
             let mut released = Vec::new();
             self.pipelines.release(lane, BATCH_LIMIT, self.now_ms, |record, _| {
                 released.push(record);
+                // The model's queue is never full, so it accepts every record.
                 true
             });
             for records in released.chunks(BATCH_LIMIT.records) {
@@ -320,7 +342,8 @@ impl Producer {
         *end_offset += batch.ids.len() as i64;
     }
 
-    /// librdkafka retries only once it has read all of the partition's responses.
+    /// Sends the partition's queued batches, unless a response is outstanding. librdkafka retries only once it has read all
+    /// of the partition's responses.
     fn retry_if_drained(&mut self, lane: Lane) {
         let awaits_response = self
             .batches
@@ -339,7 +362,7 @@ impl Producer {
         state.is_some_and(|state| self.now_ms - state.last_timestamp_ms >= expiry_ms)
     }
 
-    /// A partition accepts any sequence number from a producer that it does not know.
+    /// Applies the broker's idempotence check. A partition accepts any sequence number from a producer that it does not know.
     fn check_sequence(&self, batch: &RecordBatch) -> SequenceVerdict {
         let Some(state) = self.broker_states.get(&batch.lane) else {
             return SequenceVerdict::Append;

@@ -1,4 +1,5 @@
-//! Destinations that hang, answer slowly, throttle, or fail for some keys.
+//! Adds degraded destinations to the simulated sinks: those that hang, answer slowly, throttle, or fail for some keys
+//! while their broker is up. It also models the timeouts by which the real sinks react.
 
 use std::time::Duration;
 
@@ -10,29 +11,39 @@ use crate::actions::{Broker, Degradation};
 use crate::coverage::Reached;
 use crate::fixtures::TOPIC_NAMES;
 
+/// How long a simulated sink waits for a response before it may give up on a message.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 const SLOW_RESPONSE: Duration = Duration::from_secs(2);
+/// A throttling destination accepts one message in each such interval.
 const THROTTLED_INTERVAL: Duration = Duration::from_millis(100);
-/// When Kafka's sink reports a hanging partition, and when it replaces its producer although the window has room.
+/// How long a partition hangs before Kafka's sink reports it as stalled.
 const KAFKA_STALL: Duration = Duration::from_secs(10);
+/// How long a partition hangs before Kafka's sink replaces its producer, even if the window has room.
 const KAFKA_PROGRESS: Duration = Duration::from_secs(60);
 
 impl Client {
+    /// Advances the client's clock, and times out the messages that have hung for too long.
     pub fn wait(&mut self, duration: Duration) {
         self.rested += duration;
-        self.in_flight.iter_mut().for_each(|it| it.age += duration);
+        for in_flight in &mut self.in_flight {
+            in_flight.age += duration;
+        }
+
         let failure = self.scoped(Failure::transient("no response").unconfirmed());
         if self.broker == Broker::Kafka {
             self.age_batches(duration);
             let stalled = self.in_flight.iter().filter(|it| self.has_hung(it, KAFKA_STALL));
-            for (lane, topic) in
-                Vec::from_iter(stalled.map(|it| (it.message.lane, it.message.topic)))
-            {
+            let stalled_partitions =
+                Vec::from_iter(stalled.map(|it| (it.message.lane, it.message.topic)));
+            for (lane, topic) in stalled_partitions {
                 let destination = TOPIC_NAMES[topic.unwrap()].to_owned();
                 self.report(Report::Stalled { lane, destination, failure: failure.clone() });
             }
-            return self.replace_hanging_producer(KAFKA_PROGRESS);
+            self.replace_hanging_producer(KAFKA_PROGRESS);
+            return;
         }
+
+        // The other sinks time out each message separately, and return it to the relay for a retry.
         while let Some(index) = self.in_flight.iter().position(|it| self.has_hung(it, TIMEOUT)) {
             let lost = Observation::Abandoned(self.in_flight[index].message.event);
             self.observations.extend([lost, Observation::Reached(Reached::TimedOut)]);
@@ -40,6 +51,7 @@ impl Client {
         }
     }
 
+    /// Replaces Kafka's producer if one of its messages has hung for `timeout`.
     pub(super) fn replace_hanging_producer(&mut self, timeout: Duration) {
         if self.broker == Broker::Kafka
             && self.in_flight.iter().any(|it| self.has_hung(it, timeout))
@@ -48,24 +60,33 @@ impl Client {
         }
     }
 
+    /// Returns whether this client acts as the HTTP sink, which takes RabbitMQ's place in some simulations.
     pub(super) fn is_webhook(&self) -> bool {
         self.conditions.is_webhook && self.broker == Broker::RabbitMq
     }
 
-    /// A broker's client has room for far more than a hanging destination takes.
+    /// Returns whether the client can accept another message. Hanging messages count only for a webhook, because a real
+    /// broker's client has far more room than one hanging destination occupies.
     pub(super) fn has_room(&self) -> bool {
-        let counts = |it: &&InFlight| self.is_webhook() || !self.has_hung(it, Duration::ZERO);
-        self.in_flight.iter().filter(counts).count() < CAPACITY
+        let occupies_room =
+            |in_flight: &&InFlight| self.is_webhook() || !self.is_hanging(in_flight);
+        self.in_flight.iter().filter(occupies_room).count() < CAPACITY
     }
 
-    pub(super) fn is_delayed(&self, it: &InFlight) -> bool {
-        self.has_hung(it, Duration::ZERO)
-            || self.degradation(&it.message) == Some(Degradation::Slow) && it.age < SLOW_RESPONSE
+    /// Returns whether the message cannot progress now, because its destination hangs or is slow.
+    pub(super) fn is_delayed(&self, in_flight: &InFlight) -> bool {
+        let is_slow = self.degradation(&in_flight.message) == Some(Degradation::Slow);
+        self.is_hanging(in_flight) || (is_slow && in_flight.age < SLOW_RESPONSE)
     }
 
+    /// Returns the error with which a degraded destination answers `message`, or `None` if it accepts the message, which
+    /// restarts the throttling interval. Kafka neither throttles nor fails for single keys.
     pub(super) fn partial_failure(&mut self, message: &Message) -> Option<Failure> {
-        let failure = match self.degradation(message).filter(|_| self.broker != Broker::Kafka)? {
-            Degradation::FailsKeys(first) if message.key >= first => {
+        if self.broker == Broker::Kafka {
+            return None;
+        }
+        let failure = match self.degradation(message)? {
+            Degradation::FailsKeys(lowest_failing_key) if message.key >= lowest_failing_key => {
                 Failure::transient("error").code("500")
             }
             Degradation::Throttles if self.rested < THROTTLED_INTERVAL => {
@@ -79,12 +100,17 @@ impl Client {
         Some(self.scoped(failure))
     }
 
+    /// Gives a webhook's failure an unknown scope: an HTTP error does not say whether it affects other events too.
     pub(super) fn scoped(&self, failure: Failure) -> Failure {
         if self.is_webhook() { failure.with_scope(FailureScope::Unknown) } else { failure }
     }
 
-    fn has_hung(&self, it: &InFlight, time: Duration) -> bool {
-        self.degradation(&it.message) == Some(Degradation::Hangs) && it.age >= time
+    fn is_hanging(&self, in_flight: &InFlight) -> bool {
+        self.degradation(&in_flight.message) == Some(Degradation::Hangs)
+    }
+
+    fn has_hung(&self, in_flight: &InFlight, duration: Duration) -> bool {
+        self.is_hanging(in_flight) && in_flight.age >= duration
     }
 
     fn degradation(&self, message: &Message) -> Option<Degradation> {
