@@ -1,19 +1,22 @@
-//! `make bench`: the relay against what the walsender can give, in ratios of one run.
+//! Runs the benchmarks of `make bench`. Each result is printed, and written as a line of JSON to `target/bench.jsonl`.
 //!
-//! A million rows of about 400 bytes of jsonb, in transactions of 1, 10 and 1000, stand in a slot; each
-//! run drains a copy of it. The reference is `pg_recvlogical` to /dev/null over the same kind of
-//! socket, in turn with the relay, since a shared machine's speed drifts. Every figure is printed, and
-//! written as a line of JSON to `target/bench.jsonl`.
+//! Most results come with their ratio to a reference. The two are measured alternately, because a shared machine's speed
+//! drifts. For example, the basic benchmark writes a million rows of about 400 bytes of jsonb, in transactions of 1, 10
+//! and 1,000 rows, and each run drains a copy of a slot that precedes them. Its reference is the most that the walsender
+//! can send: `pg_recvlogical` writing to /dev/null, over the same kind of socket.
 //!
-//! `BENCH_OLD` names an older build of the relay: it is measured in turn with this one, and each figure
-//! has a second line, `…/beside-old`, with the ratio of the two.
-//!
-//! `BENCH_ROWS`, `BENCH_RUNS` and `BENCH_ONLY` (a comma-separated list of name prefixes) make it
-//! shorter; `BENCH_SERVER=oldest` takes the oldest supported PostgreSQL; `BENCH_PROPERTIES` sets
-//! librdkafka's properties (`linger.ms=20,compression.type=lz4`). `BENCH_FAULT_SECONDS` is how long a destination refuses
-//! events, in the figures `parking/…`, and `BENCH_SECONDS` how long tables are polled, in `polling/…` and `tenants/…`.
-//! In `distant/…`, `BENCH_SECONDS` is how long latency is measured, and `BENCH_IDLE_SECONDS` how long topics are idle before that.
-//! `BENCH_RATE` sets the events per second of `distant/idle-topics`.
+//! | Variable | Meaning |
+//! |---|---|
+//! | `BENCH_ONLY` | A comma-separated list of name prefixes, which selects the results to measure |
+//! | `BENCH_ROWS` | The number of rows in a backlog |
+//! | `BENCH_RUNS` | How often each measurement is repeated |
+//! | `BENCH_OLD` | An older build to measure too. Each result gets a line `…/beside-old` with the ratio of the builds |
+//! | `BENCH_SERVER` | `oldest` selects the oldest supported PostgreSQL |
+//! | `BENCH_PROPERTIES` | librdkafka's properties, such as `linger.ms=20,compression.type=lz4` |
+//! | `BENCH_FAULT_SECONDS` | How long a destination rejects events in `parking/…` |
+//! | `BENCH_SECONDS` | How long tables are polled in `polling/…` and `tenants/…`, and latency is measured in `distant/…` |
+//! | `BENCH_IDLE_SECONDS` | How long topics are idle before the measurement of `distant/idle-topics` |
+//! | `BENCH_RATE` | The events per second of `distant/idle-topics` |
 
 #![allow(
     dead_code,
@@ -30,7 +33,7 @@
 #[path = "../tests/common/mod.rs"]
 mod common;
 
-// The servers and relays of the tests.
+// The benchmarks start their servers and relays with the support code of the integration tests.
 #[path = "../tests/it/support"]
 mod support {
     mod certificates;
@@ -131,8 +134,10 @@ mod polling;
 mod rabbitmq;
 #[path = "relay/receipts.rs"]
 mod receipts;
+// This module is the RabbitMQ counterpart of `consumer`, which reads from Kafka.
 #[path = "relay/receiver.rs"]
 mod receiver;
+// This module provides destinations that reject events on demand.
 #[path = "relay/refusing.rs"]
 mod refusing;
 #[path = "relay/report.rs"]
@@ -149,6 +154,7 @@ mod run;
 mod schedule;
 #[path = "relay/schemas.rs"]
 mod schemas;
+// This module collects a consumer's statistics on latency and order.
 #[path = "relay/seen.rs"]
 mod seen;
 #[path = "relay/shards.rs"]
@@ -159,6 +165,7 @@ mod steady;
 mod tenants;
 #[path = "relay/usage.rs"]
 mod usage;
+// This module is a typical handwritten polling loop, which serves as a reference.
 #[path = "relay/usual_loop.rs"]
 mod usual_loop;
 
@@ -166,18 +173,22 @@ use report::Report;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    // The benchmarks start this executable again to run a producer or consumer in a child process.
     if let Some((name, arguments)) = arguments.split_first()
         && child::run(name, arguments).is_some()
     {
         return;
     }
-    // `cargo test --benches` runs this too; it is not a test.
+    // `cargo test --benches` also runs this program, but without `--bench`, and must not start the benchmarks.
     if !arguments.iter().any(|argument| argument == "--bench") {
         return;
     }
+
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let mut report = Report::new();
+
+        // These groups have their own servers. The first two run only if `BENCH_ONLY` selects nothing else.
         if report.wants_only("compare") {
             compare::all(&mut report).await;
             return report.finish();
@@ -190,6 +201,7 @@ fn main() {
             catch_up::all(&mut report).await;
             return report.finish();
         }
+
         routes::all(&mut report);
         if report.wants_only("routes") {
             return report.finish();
@@ -198,10 +210,13 @@ fn main() {
         if report.wants_only("cassandra") {
             return report.finish();
         }
-        let drains = ["null", "kafka"].iter().any(|name| report.wants_some(name));
-        let bench = load::Bench::start(drains).await;
+
+        // Only the drains to the `null` and Kafka sinks need the prepared backlogs, which are slow to write.
+        let needs_backlogs = ["null", "kafka"].iter().any(|name| report.wants_some(name));
+        let bench = load::Bench::start(needs_backlogs).await;
         report.note(&format!("rows: {}, {}", bench.rows, bench.version));
         report.note(&format!("tcp congestion control: {}", usage::congestion_control()));
+
         drain::all(&bench, &mut report).await;
         steady::all(&bench, &mut report).await;
         backfill::all(&bench, &mut report).await;

@@ -1,4 +1,5 @@
-//! What the background audit and `trace` read once there is much history.
+//! Measures what the background audit and `pgoutbox trace` cost once there are many old rows and receipts. These are the
+//! benchmarks `audit/…`.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use crate::run::new_slot;
 use crate::support::{Relay, Settings, Topics};
 
 const PARTITIONS: u64 = 30;
-/// A backend reports its statistics within this time.
+/// A PostgreSQL backend reports its I/O statistics within this time.
 const STATISTICS_DELAY: Duration = Duration::from_secs(12);
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
@@ -25,9 +26,11 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
 }
 
+/// Runs `pgoutbox init` for a relay that delivers `table` to a new topic, with receipts.
 async fn init(bench: &Bench, table: &str) -> (Settings, Topics) {
     let table = table.to_owned();
     let slot = new_slot();
+    // The workload only supplies names for the settings, so its transaction size and end LSN are placeholders.
     let workload =
         Workload { size: 1, publication: table.clone(), table, slot, end: String::new() };
     let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
@@ -37,73 +40,101 @@ async fn init(bench: &Bench, table: &str) -> (Settings, Topics) {
     (settings, topics)
 }
 
+/// Runs a relay until it has delivered all rows that are committed so far.
 async fn deliver(settings: &Settings) {
     let mut relay = Relay::streaming(settings).await;
     Relay::follow(settings, "pgoutbox wait --timeout 10m");
     relay.terminate().await;
 }
 
-/// The blocks that one round reads after one new row, among three times `BENCH_ROWS` audited ones.
+/// Reports how many blocks one audit round reads for a single new row, in a partitioned table whose three times
+/// `BENCH_ROWS` other rows are already audited. The reference is the table's size in blocks.
 async fn partitions(bench: &Bench, report: &mut Report) {
     let sql = bench.database.sql();
-    let each = bench.rows * 3 / PARTITIONS;
-    sql.run(
-        &(create_table_with("audited", SNAPSHOTS).replace("PRIMARY KEY", "")
-            + " PARTITION BY RANGE (seq)"),
-    )
-    .await;
+    let rows_per_partition = bench.rows * 3 / PARTITIONS;
+    // A primary key would have to include the partition key.
+    let create_table = create_table_with("audited", SNAPSHOTS).replace("PRIMARY KEY", "");
+    sql.run(&(create_table + " PARTITION BY RANGE (seq)")).await;
     for n in 0..PARTITIONS {
-        let (from, to) = (n * each + 1, (n + 1) * each + 1 + u64::from(n + 1 == PARTITIONS));
+        let from = n * rows_per_partition + 1;
+        let mut to = from + rows_per_partition;
+        // The last partition also takes the single new row.
+        if n + 1 == PARTITIONS {
+            to += 1;
+        }
         sql.run(&format!(
             "CREATE TABLE audited_{n} PARTITION OF audited FOR VALUES FROM ({from}) TO ({to})"
         ))
         .await;
     }
+
     let (settings, topics) = init(bench, "audited").await;
-    // Otherwise the first scan would postpone the second.
+    // With the default budget for the audit's reads, its first scan would postpone the second.
     let settings = settings.with("source.postgres.audit_budget", "1000GiB");
-    let sum = |what: &str| {
-        format!("SELECT sum({what}) FROM pg_statio_user_tables WHERE relname LIKE 'audited_%'")
+    let sum_over_partitions = |expression: &str| {
+        format!(
+            "SELECT sum({expression}) FROM pg_statio_user_tables WHERE relname LIKE 'audited_%'"
+        )
     };
-    let read = sum("heap_blks_read + heap_blks_hit");
+    let blocks_read_query = sum_over_partitions("heap_blks_read + heap_blks_hit");
+
+    // The first iteration audits the bulk of the table. Only the second, with one row, is reported.
     let mut blocks = 0.0;
-    for (rows, size) in [(each * PARTITIONS, 1000), (1, 1)] {
+    for (rows, rows_per_transaction) in [(rows_per_partition * PARTITIONS, 1000), (1, 1)] {
         let began = sql.value("SELECT now()").await.unwrap();
-        sql.run(&insert_with("audited", rows, size, "to_jsonb(n)")).await;
+        sql.run(&insert_with("audited", rows, rows_per_transaction, "to_jsonb(n)")).await;
         deliver(&settings).await;
-        // The first round follows a minute after the start.
+
+        // The first audit round begins a minute after the start, so it is not included in `blocks_before`.
         let mut relay = Relay::streaming(&settings).await;
         sleep(STATISTICS_DELAY).await;
-        let before = number(bench, &read).await;
-        let is_audited =
+        let blocks_before = number(bench, &blocks_read_query).await;
+        let finished_audits_query =
             format!("SELECT count(*) FROM pgoutbox.audit WHERE accounted_until > '{began}'");
-        let waiting = Instant::now();
-        while number(bench, &is_audited).await == 0.0 {
-            assert!(waiting.elapsed() < Duration::from_secs(900), "the audit does not finish");
+        let waiting_since = Instant::now();
+        while number(bench, &finished_audits_query).await == 0.0 {
+            assert!(
+                waiting_since.elapsed() < Duration::from_secs(900),
+                "the audit does not finish"
+            );
             sleep(Duration::from_secs(1)).await;
         }
+
         relay.terminate().await;
+        // The relay's backends report their last statistics when they exit.
         sleep(Duration::from_secs(1)).await;
-        blocks = number(bench, &read).await - before;
+        blocks = number(bench, &blocks_read_query).await - blocks_before;
     }
-    let total = number(bench, &sum("pg_relation_size(relid) / 8192")).await;
+
+    let total = number(bench, &sum_over_partitions("pg_relation_size(relid) / 8192")).await;
     report.figure("audit/partitions", blocks, "blocks", Some(total));
     Relay::follow(&settings, "pgoutbox drop --force");
     sql.run("DROP TABLE audited").await;
     topics.delete("bench").await;
 }
 
-/// `trace` beside a week of receipts at four writes a second. The reference is one pass over them, for an unknown ID.
-async fn trace(bench: &Bench, report: &mut Report, table: &str, change: &str) {
+/// Times `pgoutbox trace` for a key and for a deleted row, with a week of receipts at four writes per second. The
+/// reference is the search for an unknown ID, which reads all receipts once.
+///
+/// `drop_created_at` is the SQL that removes that column from `table`, or is empty to keep it.
+async fn trace(bench: &Bench, report: &mut Report, table: &str, drop_created_at: &str) {
     let sql = bench.database.sql();
-    sql.run(&format!("{}; {change}", create_table_with(table, SNAPSHOTS))).await;
-    // These rows have no receipts, so their search cannot end early.
-    sql.run(&insert_with(table, 20, 1, "'1'")).await;
-    let dates =
-        if change.is_empty() { ", created_at = now() - seq * interval '8 hours'" } else { "" };
-    sql.run(&format!("UPDATE {table} SET aggregate_id = 'old'{dates}")).await;
+    sql.run(&format!("{}; {drop_created_at}", create_table_with(table, SNAPSHOTS))).await;
+
+    // These rows precede the relay and get no receipts, so the search for them cannot end early.
+    let old_rows = 20;
+    let rows_per_transaction = 1;
+    sql.run(&insert_with(table, old_rows, rows_per_transaction, "'1'")).await;
+    let spread_over_week = if drop_created_at.is_empty() {
+        ", created_at = now() - seq * interval '8 hours'"
+    } else {
+        ""
+    };
+    sql.run(&format!("UPDATE {table} SET aggregate_id = 'old'{spread_over_week}")).await;
+
+    // Deliver one row, and copy its receipt to every quarter of a second of the past week.
     let (settings, topics) = init(bench, table).await;
-    sql.run(&insert_with(table, 1, 1, "'1'")).await;
+    sql.run(&insert_with(table, 1, rows_per_transaction, "'1'")).await;
     deliver(&settings).await;
     sql.run(&format!(
         "INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, written_at, oldest_created, newest_created, settled_from, outcomes, details, keys)
@@ -113,11 +144,15 @@ async fn trace(bench: &Bench, report: &mut Report, table: &str, change: &str) {
     ))
     .await;
     sql.run("VACUUM ANALYZE pgoutbox.receipts").await;
-    sql.run(&insert_with(table, 1, 1, "'2'")).await;
-    let deleted =
+
+    // Deliver a row that is already deleted, so that only its receipt remains.
+    sql.run(&insert_with(table, 1, rows_per_transaction, "'2'")).await;
+    let deleted_id =
         sql.value(&format!("DELETE FROM {table} WHERE payload = '2' RETURNING id")).await.unwrap();
     deliver(&settings).await;
-    let seconds = |arguments: &str, state: &str, count: usize| {
+
+    // This returns the command's median duration, and checks that it reports `count` events in `state`.
+    let trace_seconds = |arguments: &str, state: &str, count: usize| {
         let run = |_| {
             let began = Instant::now();
             let answer = Relay::follow(&settings, &format!("pgoutbox trace {arguments} --json"));
@@ -126,19 +161,20 @@ async fn trace(bench: &Bench, report: &mut Report, table: &str, change: &str) {
         };
         median((0..bench.runs).map(run).collect())
     };
-    let pass = seconds("00000000-0000-4000-8000-000000000000", "unknown", 1);
+    let full_scan_seconds = trace_seconds("00000000-0000-4000-8000-000000000000", "unknown", 1);
     report.figure(
         &format!("audit/trace/{table}/key"),
-        seconds("--key old", "unknown", 20),
+        trace_seconds("--key old", "unknown", old_rows as usize),
         "s",
-        Some(pass),
+        Some(full_scan_seconds),
     );
     report.figure(
         &format!("audit/trace/{table}/deleted"),
-        seconds(&deleted, "delivered", 1),
+        trace_seconds(&deleted_id, "delivered", 1),
         "s",
-        Some(pass),
+        Some(full_scan_seconds),
     );
+
     sql.run("TRUNCATE pgoutbox.receipts").await;
     Relay::follow(&settings, "pgoutbox drop --force");
     topics.delete("bench").await;

@@ -1,4 +1,5 @@
-//! A program that has its events in memory and sends them to Kafka at a steady rate.
+//! Implements the child process `produce`, which generates events in memory and sends them to Kafka at a constant rate.
+//! It uses no database, and is the reference of the benchmarks `steady/…`.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,8 +13,10 @@ use crate::seen::{WRITTEN, now};
 use crate::steady::WARM_UP;
 use crate::usage::Usage;
 
-/// `produce BROKERS TOPIC RATE SECONDS`: with the relay's promises, and 5 ms in which records gather. What
-/// comes in the [`WARM_UP`] before is not counted.
+const KEY_COUNT: u64 = 10_000;
+
+/// Runs `produce BROKERS TOPIC RATE SECONDS`, where the rate is in events per second. The producer is idempotent, like
+/// the relay's. Returns its CPU usage per event as JSON, not counting a warm-up that precedes the `SECONDS`.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [brokers, topic, rate, seconds] = arguments else {
         panic!("produce BROKERS TOPIC RATE SECONDS")
@@ -24,25 +27,31 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         .set("linger.ms", "5")
         .create()
         .unwrap();
-    let (rate, seconds): (u64, u64) = (rate.parse().unwrap(), seconds.parse().unwrap());
-    let warm = rate * WARM_UP;
-    let count = rate * seconds;
-    let begun = Instant::now();
-    let mut before = None;
-    for number in 0..warm + count {
-        let due = begun + Duration::from_micros(number * 1_000_000 / rate);
+
+    let rate: u64 = rate.parse().unwrap();
+    let seconds: u64 = seconds.parse().unwrap();
+    let warm_up_events = rate * WARM_UP;
+    let measured_events = rate * seconds;
+
+    let started_at = Instant::now();
+    let mut usage_after_warm_up = None;
+    for number in 0..warm_up_events + measured_events {
+        let due = started_at + Duration::from_micros(number * 1_000_000 / rate);
         thread::sleep(due.saturating_duration_since(Instant::now()));
-        if number == warm {
-            before = Some(Usage::of(std::process::id()));
+        if number == warm_up_events {
+            usage_after_warm_up = Some(Usage::of(std::process::id()));
         }
+
+        // The payload is padded to about 400 bytes, and has the time from which the consumer measures the latency.
         let payload =
             format!("{{\"n\": {number}, {WRITTEN}{}, \"text\": \"{number:0>352}\"}}", now());
-        let key = (number % 10_000).to_string();
+        let key = (number % KEY_COUNT).to_string();
         producer
             .send(BaseRecord::to(topic).key(&key).payload(&payload))
             .map_err(|(error, _)| error)
             .unwrap();
     }
+
     producer.flush(Duration::from_secs(60)).unwrap();
-    published(count, begun.elapsed().as_secs_f64(), &before.unwrap())
+    published(measured_events, started_at.elapsed().as_secs_f64(), &usage_after_warm_up.unwrap())
 }

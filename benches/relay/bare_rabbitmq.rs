@@ -1,5 +1,7 @@
-//! A program that has its events in memory and sends them to RabbitMQ, with the relay's rules: so many
-//! messages unconfirmed, so many of them of one key.
+//! Implements the child process `publish`, which generates events in memory and sends them to RabbitMQ. It is the
+//! reference of the benchmarks `rabbitmq/…`, so it limits its unconfirmed messages as the relay does, in total and per key.
+//!
+//! A *row* is the sequence number of a generated event. Its ordering key is that number modulo the number of keys.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,79 +18,93 @@ use uuid::Uuid;
 use crate::rabbitmq::{KEY, WARM_UP, exchange, seconds};
 use crate::usage::Usage;
 
-/// As many as the relay has unconfirmed.
+/// The relay's limit on messages that wait for a publisher confirm.
 const WINDOW: usize = 1000;
-/// As many as the relay reads ahead (`source.postgres.window.events`).
+/// The size of the relay's window, which is the default of `source.postgres.window.events`.
 const AHEAD: u64 = 15_000;
 
-/// `publish URL KEYS LIMIT RATE HAS_IDS`. A rate of 0 is unlimited.
+/// Runs `publish URL KEYS LIMIT RATE HAS_IDS`. `KEYS` is the number of ordering keys, and `LIMIT` the maximum of
+/// unconfirmed messages for each. `RATE` is in events per second, and 0 is unlimited. If `HAS_IDS` is 1, each routing key
+/// ends with the event's ID.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, numbers @ ..] = arguments else { panic!("no URL") };
     let numbers: Vec<u64> = numbers.iter().map(|it| it.parse().unwrap()).collect();
-    let [keys, limit, rate, has_ids] = numbers[..] else { panic!("KEYS LIMIT RATE HAS_IDS") };
-    let keys = Keys::new(keys, usize::try_from(limit).unwrap());
+    let [keys, limit, rate, routes_by_id] = numbers[..] else { panic!("KEYS LIMIT RATE HAS_IDS") };
+    let scheduler = Keys::new(keys, usize::try_from(limit).unwrap());
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(publish_all(url, keys, rate, has_ids == 1))
+    runtime.block_on(publish_all(url, scheduler, rate, routes_by_id == 1))
 }
 
-async fn publish_all(url: &str, mut keys: Keys, rate: u64, has_ids: bool) -> Value {
+/// Publishes for the warm-up and the measured period. Returns JSON with the events per second, the CPU microseconds per
+/// event, and the mean milliseconds from an event's due time to its confirm.
+async fn publish_all(url: &str, mut scheduler: Keys, rate: u64, routes_by_id: bool) -> Value {
     let connection = Connection::connect(url, ConnectionProperties::default()).await.unwrap();
     let channel = Arc::new(connection.create_channel().await.unwrap());
     channel.confirm_select(ConfirmSelectOptions::default()).await.unwrap();
-    let begun = Instant::now();
-    let measured = Duration::from_secs(seconds());
-    let due =
-        |row: u64| begun + Duration::from_micros((row * 1_000_000).checked_div(rate).unwrap_or(0));
+
+    let started_at = Instant::now();
+    let measured_period = Duration::from_secs(seconds());
+    // At a rate of 0, every row is due from the start.
+    let due = |row: u64| {
+        started_at + Duration::from_micros((row * 1_000_000).checked_div(rate).unwrap_or(0))
+    };
     let mut confirms = FuturesUnordered::new();
-    let mut before = None;
+    let mut usage_after_warm_up = None;
     let mut events = 0.0;
-    let mut latency = Duration::ZERO;
-    while begun.elapsed() < WARM_UP + measured {
+    let mut total_latency = Duration::ZERO;
+
+    while started_at.elapsed() < WARM_UP + measured_period {
         let now = Instant::now();
         while confirms.len() < WINDOW
-            && let Some(row) = keys.next(|row| due(row) <= now)
+            && let Some(row) = scheduler.next(|row| due(row) <= now)
         {
-            confirms.push(publish(Arc::clone(&channel), row, has_ids));
+            confirms.push(publish(Arc::clone(&channel), row, routes_by_id));
         }
-        let next = due(keys.read);
+        let next_due = due(scheduler.read);
         tokio::select! {
-            () = tokio::time::sleep_until(next.into()), if next > now => {}
+            () = tokio::time::sleep_until(next_due.into()), if next_due > now => {}
             Some(row) = confirms.next() => {
-                keys.confirmed(row);
-                if begun.elapsed() >= WARM_UP {
-                    before.get_or_insert_with(|| Usage::of(std::process::id()));
-                    (events, latency) = (events + 1.0, latency + due(row).elapsed());
+                scheduler.confirmed(row);
+                if started_at.elapsed() >= WARM_UP {
+                    usage_after_warm_up.get_or_insert_with(|| Usage::of(std::process::id()));
+                    events += 1.0;
+                    total_latency += due(row).elapsed();
                 }
             }
         }
     }
-    let used = Usage::of(std::process::id()).since(&before.unwrap());
+
+    let used = Usage::of(std::process::id()).since(&usage_after_warm_up.unwrap());
     json!({
-        "rate": events / measured.as_secs_f64(),
+        "rate": events / measured_period.as_secs_f64(),
         "cpu": used.cpu * 1e6 / events,
-        "latency": latency.as_secs_f64() * 1e3 / events,
+        "latency": total_latency.as_secs_f64() * 1e3 / events,
     })
 }
 
-/// The relay's message for a row; gives the row once it is confirmed.
-async fn publish(channel: Arc<Channel>, row: u64, has_ids: bool) -> u64 {
+/// Publishes the message that the relay would build for `row`, and returns `row` once the broker has confirmed it.
+async fn publish(channel: Arc<Channel>, row: u64, routes_by_id: bool) -> u64 {
     let id = Uuid::new_v4().to_string();
-    let key = if has_ids { format!("{KEY}.{id}") } else { KEY.to_owned() };
+    let key = if routes_by_id { format!("{KEY}.{id}") } else { KEY.to_owned() };
     let mut headers = FieldTable::default();
     headers.insert("id".into(), AMQPValue::LongString(id.as_str().into()));
     headers.insert("eventType".into(), AMQPValue::LongString("Happened".into()));
+    let persistent = 2;
+    let arbitrary_unix_time = 1_800_000_000;
     let properties = BasicProperties::default()
         .with_message_id(ShortString::from(id))
         .with_content_type("application/json".into())
         .with_app_id("bench".into())
         .with_type("Happened".into())
-        .with_delivery_mode(2)
-        .with_timestamp(1_800_000_000)
+        .with_delivery_mode(persistent)
+        .with_timestamp(arbitrary_unix_time)
         .with_headers(headers);
+    // The body is padded to about 400 bytes.
     let body = format!("{{\"n\": {row}, \"text\": \"{row:0>352}\", \"price\": {row}.25}}");
+
     let options = BasicPublishOptions { mandatory: true, immediate: false };
     let published = channel.basic_publish(
-        exchange(has_ids).into(),
+        exchange(routes_by_id).into(),
         key.into(),
         options,
         body.as_bytes(),
@@ -99,30 +115,40 @@ async fn publish(channel: Arc<Channel>, row: u64, has_ids: bool) -> u64 {
     row
 }
 
-/// Rows in their order, as far as their keys let them.
+/// Releases rows in order, but holds a row back while its key has too many unconfirmed messages.
 struct Keys {
     keys: u64,
     limit: usize,
+    /// The next row to generate, which is also the number of rows so far.
     read: u64,
     confirmed: u64,
-    /// Out of each key, and what waits for them.
+    /// For each key, the number of its released but unconfirmed rows, and the rows that wait behind them.
     lanes: Vec<(usize, VecDeque<u64>)>,
+    /// The rows that are released, but not yet sent.
     ready: VecDeque<u64>,
 }
 
 impl Keys {
-    fn new(keys: u64, limit: usize) -> Self {
-        let lanes = (0..keys).map(|_| (0, VecDeque::new())).collect();
-        Self { keys, limit, read: 0, confirmed: 0, lanes, ready: VecDeque::new() }
+    fn new(key_count: u64, max_unconfirmed_per_key: usize) -> Self {
+        let lanes = (0..key_count).map(|_| (0, VecDeque::new())).collect();
+        Self {
+            keys: key_count,
+            limit: max_unconfirmed_per_key,
+            read: 0,
+            confirmed: 0,
+            lanes,
+            ready: VecDeque::new(),
+        }
     }
 
+    /// Returns the next row to send, or `None` if none is due or all are held back.
     fn next(&mut self, is_due: impl Fn(u64) -> bool) -> Option<u64> {
         while self.ready.is_empty() && is_due(self.read) && self.read < self.confirmed + AHEAD {
             let row = self.read;
             self.read += 1;
-            let (out, waiting) = &mut self.lanes[(row % self.keys) as usize];
-            if *out < self.limit {
-                *out += 1;
+            let (unconfirmed, waiting) = &mut self.lanes[(row % self.keys) as usize];
+            if *unconfirmed < self.limit {
+                *unconfirmed += 1;
                 self.ready.push_back(row);
             } else {
                 waiting.push_back(row);
@@ -131,12 +157,13 @@ impl Keys {
         self.ready.pop_front()
     }
 
+    /// Records the confirm of `row`, and releases the next waiting row of its key.
     fn confirmed(&mut self, row: u64) {
         self.confirmed += 1;
-        let (out, waiting) = &mut self.lanes[(row % self.keys) as usize];
+        let (unconfirmed, waiting) = &mut self.lanes[(row % self.keys) as usize];
         match waiting.pop_front() {
             Some(next) => self.ready.push_back(next),
-            None => *out -= 1,
+            None => *unconfirmed -= 1,
         }
     }
 }

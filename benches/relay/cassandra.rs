@@ -1,4 +1,9 @@
-//! A Cassandra source: a backlog beside a bare reader and producer, the rate of lightweight transactions, and empty buckets.
+//! Measures the relay with a Cassandra source: the delivery of a backlog, the cost of expired rows and of empty buckets,
+//! and the rate of lightweight transactions. These are the benchmarks `cassandra/…`.
+//!
+//! A *bucket* holds one minute of an outbox partition's rows. A *group* is the name under which a relay stores its
+//! offsets, so a new group reads the same rows again. The *bare* reader, which is the backlog's reference, copies the rows
+//! to Kafka without a relay.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,6 +24,9 @@ use crate::support::{Keyspace, OutboxRow, Relay, Settings, Topics, kafka_brokers
 const ROWS: u32 = 500_000;
 const RUNS: usize = 3;
 const DELIVERED: &str = "pgoutbox_events_delivered_total";
+const KEY_COUNT: u32 = 10_000;
+const TOPIC_PARTITIONS: i32 = 6;
+const REPLICATION_FACTOR: i32 = 1;
 
 pub(crate) async fn all(report: &mut Report) {
     if report.wants_some("cassandra/backlog") {
@@ -36,39 +44,53 @@ pub(crate) async fn all(report: &mut Report) {
         history(report).await;
     }
     if report.wants_some("cassandra/transactions") {
-        let (few, slow) = paxos_writes(10).await;
-        let (many, fast) = paxos_writes(2000).await;
-        report.figure("cassandra/transactions/events", many, "events/s", Some(few));
-        report.figure("cassandra/transactions/paxos-writes", fast, "writes/s", Some(slow));
+        // Compare 2,000 rows per second with 10, to show whether lightweight transactions grow with the load.
+        let (quiet_event_rate, quiet_paxos_rate) = paxos_writes(10).await;
+        let (busy_event_rate, busy_paxos_rate) = paxos_writes(2000).await;
+        report.figure(
+            "cassandra/transactions/events",
+            busy_event_rate,
+            "events/s",
+            Some(quiet_event_rate),
+        );
+        report.figure(
+            "cassandra/transactions/paxos-writes",
+            busy_paxos_rate,
+            "writes/s",
+            Some(quiet_paxos_rate),
+        );
     }
     if report.wants_some("cassandra/empty-day") {
-        report.figure("cassandra/empty-day", empty_day().await, "s", None);
+        report.record_absolute("cassandra/empty-day", empty_day().await, "s");
     }
 }
 
+/// Returns row number `n`, with an offset at `time` and a value of about 400 bytes.
 fn row(n: u32, time: OffsetDateTime) -> OutboxRow {
     let value = Some(format!(r#"{{"n": {n}, "text": "{n:0>380}"}}"#).into());
-    OutboxRow { value, ..OutboxRow::at(n, n % 10_000, time) }
+    OutboxRow { value, ..OutboxRow::at(n, n % KEY_COUNT, time) }
 }
 
-/// A new group with the default timers, and a topic of six partitions.
+/// Creates a topic and initializes a new group with the production timers. The first call also creates the outbox table.
 async fn new_group(keyspace: &Keyspace) -> (Settings, Topics) {
     let topics = Topics::new(&kafka_brokers(), "bench");
-    topics.create("orders", 6, 1, &[]).await;
+    topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, &[]).await;
     let defaults = [
         ("sweeps", json!(["1m", "10m", "1h"])),
         ("poll_interval", json!("1s")),
         ("lease", json!("15s")),
     ];
-    let settings = defaults.into_iter().chain([("group", json!(topics.prefix()))]);
-    let settings = settings.fold(keyspace.settings(&topics), |all, (key, value)| {
-        all.with(&format!("source.cassandra.{key}"), value)
-    });
+    let mut settings = keyspace.settings(&topics);
+    for (key, value) in defaults.into_iter().chain([("group", json!(topics.prefix()))]) {
+        settings = settings.with(&format!("source.cassandra.{key}"), value);
+    }
+
     let output = Relay::command(&settings, "init", &["--create-table"]);
     assert!(output.status.success(), "{output:?}");
     (settings, topics)
 }
 
+/// Writes a backlog whose rows have these `headers`, and reports the relay's rate and peak memory while it delivers them.
 async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'static str)]) {
     let keyspace = Keyspace::create().await;
     let start = OffsetDateTime::now_utc() - Duration::from_secs(600);
@@ -80,51 +102,44 @@ async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'st
         })
         .await;
     let buckets: BTreeSet<_> = rows().map(|row| (row.bucket, row.partition)).collect();
-    let mut bare = Vec::new();
+
+    let mut bare_rates = Vec::new();
     let mut runs = Runs::none();
-    let build = new_group(&keyspace).await.0;
-    for turn in 0..=RUNS {
-        bare.push(f64::from(ROWS) / bare_seconds(&keyspace, &buckets).await);
+    let (build, _) = new_group(&keyspace).await;
+    for round in 0..=RUNS {
+        bare_rates.push(f64::from(ROWS) / bare_seconds(&keyspace, &buckets).await);
         runs.measure(&build, async |build| drain(&keyspace, build).await).await;
-        // The first turn warms up the servers.
-        if turn == 0 {
-            bare = Vec::new();
+        // The first round only warms up the servers.
+        if round == 0 {
+            bare_rates = Vec::new();
             runs = Runs::none();
         }
     }
+
     report.note(&format!("rows/s and MiB of each run: {:.0?}, old {:.0?}", runs.new, runs.old));
-    let of = |runs: &[[f64; 2]], index: usize| median(runs.iter().map(|run| run[index]).collect());
-    // The bare reader sends no headers of the row.
-    let bare = headers.is_empty().then(|| median(bare));
-    for (index, (suffix, unit, reference)) in
-        [("", "rows/s", bare), ("/memory", "MiB", None)].into_iter().enumerate()
-    {
-        report.figure(&format!("{name}{suffix}"), of(&runs.new, index), unit, reference);
-        if !runs.old.is_empty() {
-            report.figure(
-                &format!("{name}{suffix}/beside-old"),
-                of(&runs.new, index),
-                unit,
-                Some(of(&runs.old, index)),
-            );
-        }
-    }
+    // The bare reader does not send a row's headers, so it is no reference for rows that have some.
+    let bare_rate = headers.is_empty().then(|| median(bare_rates));
+    report.runs(name, "rows/s", bare_rate, &runs, |[rate, _]| *rate);
+    report
+        .record_absolute_median(&format!("{name}/memory"), "MiB", &runs, |[_, peak_mib]| *peak_mib);
 }
 
-/// The rows per second and the peak MiB of a new group, with the program of `build`.
+/// Delivers the backlog in a new group, with the executable that `build` names. Returns the rows per second and the peak
+/// memory in MiB.
 async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
     let (mut settings, topics) = new_group(keyspace).await;
     settings.program.clone_from(&build.program);
     let mut relay = Relay::start(&settings);
-    let begun = reached(&relay, "pgoutbox_source_connected", 1.0).await;
-    let seconds = (reached(&relay, DELIVERED, ROWS.into()).await - begun).as_secs_f64();
+    let started_at = reached(&relay, "pgoutbox_source_connected", 1.0).await;
+    let seconds = (reached(&relay, DELIVERED, ROWS.into()).await - started_at).as_secs_f64();
     let memory = relay.peak_memory();
     relay.terminate().await;
     topics.delete("orders").await;
     [f64::from(ROWS) / seconds, memory as f64 / f64::from(1 << 20)]
 }
 
-/// The seconds that commands and the first delivery take behind expired rows, with offsets from 1970.
+/// Times several commands and the first delivery in a table full of tombstones. The group's stored offsets date from
+/// 1970, so all expired rows lie between them and the first live row.
 async fn history(report: &mut Report) {
     let keyspace = Keyspace::create().await;
     let start = OffsetDateTime::now_utc() - Duration::from_secs(3600);
@@ -136,37 +151,39 @@ async fn history(report: &mut Report) {
     rows.sort_by_key(|row| row.partition);
     keyspace.insert_expired(&rows).await;
     keyspace.commit("migrated", ["minTimeuuid(0)"; 4]).await;
-    let time = |report: &mut Report, command: &str, arguments: &[&str]| {
-        let begun = Instant::now();
+
+    let time_command = |report: &mut Report, command: &str, arguments: &[&str]| {
+        let started_at = Instant::now();
         let output = Relay::command(&settings, command, arguments);
         assert!(output.status.success(), "{output:?}");
-        report.figure(
+        report.record_absolute(
             &format!("cassandra/history/{command}"),
-            begun.elapsed().as_secs_f64(),
+            started_at.elapsed().as_secs_f64(),
             "s",
-            None,
         );
     };
-    time(report, "init", &[]);
-    time(report, "check", &[]);
+    time_command(report, "init", &[]);
+    time_command(report, "check", &[]);
+
     keyspace.insert(OutboxRow::new(0, 0)).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let relay = Relay::start(&settings);
-    report.figure(
+    report.record_absolute(
         "cassandra/history/first-row",
-        (reached(&relay, DELIVERED, 1.0).await - begun).as_secs_f64(),
+        (reached(&relay, DELIVERED, 1.0).await - started_at).as_secs_f64(),
         "s",
-        None,
     );
+
     Relay::follow(&settings, "pgoutbox wait");
-    time(report, "resend", &["--all"]);
-    time(report, "clean", &["--keep", "1m"]);
+    time_command(report, "resend", &["--all"]);
+    time_command(report, "clean", &["--keep", "1m"]);
 }
 
-/// Reads each bucket in prefetched pages and produces the same records. It neither merges nor stores anything.
+/// Runs the bare reader, and returns its duration in seconds. `buckets` has the name and partition of each bucket. It reads
+/// them in prefetched pages and produces the same records as the relay, but neither merges partitions nor stores offsets.
 async fn bare_seconds(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) -> f64 {
     let topics = Topics::new(&kafka_brokers(), "bare");
-    topics.create("orders", 6, 1, &[]).await;
+    topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, &[]).await;
     let producer: ThreadedProducer<DefaultProducerContext> = ClientConfig::new()
         .set("bootstrap.servers", topics.brokers())
         .set("enable.idempotence", "true")
@@ -174,14 +191,16 @@ async fn bare_seconds(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) ->
         .set("queue.buffering.max.messages", ROWS.to_string())
         .create()
         .unwrap();
+
     let select = format!(
         "SELECT offset, key, value, payload_version FROM {}.outbox_events WHERE topic = 'orders' AND bucket = ? AND partition_id = ?",
         keyspace.name
     );
     let mut select = Statement::new(select).with_page_size(5000);
     select.set_consistency(Consistency::EachQuorum);
+
     let topic = topics.name("orders");
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut count = 0;
     for bucket in buckets {
         let pages = Box::pin(keyspace.session.execute_iter(select.clone(), bucket)).await.unwrap();
@@ -195,21 +214,25 @@ async fn bare_seconds(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) ->
             count += 1;
         }
     }
+
     producer.flush(Duration::from_secs(60)).unwrap();
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
     assert_eq!(count, ROWS);
     topics.delete("orders").await;
     seconds
 }
 
-/// Delivered events and the node's writes to `system.paxos`, per second, while `rate` rows per second are inserted.
+/// Inserts `rate` rows per second for 20 s, in ten bursts per second. Returns the delivered events per second, and the
+/// node's writes to `system.paxos` per second.
 async fn paxos_writes(rate: u32) -> (f64, f64) {
     let keyspace = Keyspace::create().await;
-    let mut relay = Relay::streaming(&new_group(&keyspace).await.0).await;
+    let (settings, _) = new_group(&keyspace).await;
+    let mut relay = Relay::streaming(&settings).await;
     let query = "SELECT count FROM system_views.local_write_latency WHERE keyspace_name = 'system' AND table_name = 'paxos'";
-    let writes = async || keyspace.rows::<(i64,)>(query).await[0].0;
-    let before = writes().await;
-    let begun = Instant::now();
+    let paxos_write_count = async || keyspace.rows::<(i64,)>(query).await[0].0;
+
+    let before = paxos_write_count().await;
+    let started_at = Instant::now();
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
     for tick in 0..200 {
         ticks.tick().await;
@@ -217,20 +240,23 @@ async fn paxos_writes(rate: u32) -> (f64, f64) {
             stream::iter(0..rate / 10).map(|n| row(tick * rate + n, OffsetDateTime::now_utc()));
         rows.for_each_concurrent(64, async |row| drop(keyspace.insert(row).await)).await;
     }
-    let written = writes().await - before;
-    let seconds = begun.elapsed().as_secs_f64();
+
+    let written = paxos_write_count().await - before;
+    let seconds = started_at.elapsed().as_secs_f64();
     let delivered = relay.metric(DELIVERED, &[]).await.unwrap();
     relay.terminate().await;
     (delivered / seconds, written as f64 / seconds)
 }
 
-/// The seconds from connecting until two rows that are a day apart are delivered.
+/// Returns the seconds from connecting until two rows are delivered that have a day of empty buckets between them.
 async fn empty_day() -> f64 {
     let keyspace = Keyspace::create().await;
     new_group(&keyspace).await;
+    // Rows 1 and 2 both have key 0, and are a day and a second old.
     keyspace.insert(OutboxRow::aged(1, 0, 86_400)).await;
     keyspace.insert(OutboxRow::aged(2, 0, 1)).await;
-    let relay = Relay::start(&new_group(&keyspace).await.0);
-    let begun = reached(&relay, "pgoutbox_source_connected", 1.0).await;
-    (reached(&relay, DELIVERED, 2.0).await - begun).as_secs_f64()
+    let (settings, _) = new_group(&keyspace).await;
+    let relay = Relay::start(&settings);
+    let started_at = reached(&relay, "pgoutbox_source_connected", 1.0).await;
+    (reached(&relay, DELIVERED, 2.0).await - started_at).as_secs_f64()
 }

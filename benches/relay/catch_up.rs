@@ -1,8 +1,8 @@
 //! Measures a catch-up: the delivery of the events that an outage has parked under WAL pressure.
 //!
-//! Each figure, such as `catch-up/rabbitmq/100keys`, is the rate of a catch-up. Its reference is the rate at which the relay delivers
-//! the same backlog from the WAL, with `wal_budget: off`. Both runs have the same live traffic, and both end by checking that no
-//! event was lost or overtaken.
+//! Each result, such as `catch-up/rabbitmq/100keys`, is the rate of a catch-up. Its reference is the rate at which the
+//! relay delivers the same backlog from the WAL, with `wal_budget: off`. Both runs have the same live traffic, and both
+//! end by checking that no event was lost or overtaken.
 //!
 //! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion. With `BENCH_OLD`, the older build runs each
 //! catch-up too.
@@ -26,6 +26,7 @@ use crate::support::{
 };
 
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
+/// The network latency that is added between the relay and its sink.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const KEY_COUNTS: [u64; 3] = [5, 100, 10_000];
 
@@ -71,6 +72,7 @@ struct FinishedRun {
 /// The relay's network path to its sink. It adds [`ROUND_TRIP`], and closing its proxy causes the outage.
 struct SinkLink {
     proxy: Proxy,
+    /// The second proxy, which adds the latency. It accepts connections until it is dropped.
     _delay: Delay,
 }
 
@@ -91,8 +93,10 @@ async fn report_sink(report: &mut Report, kind: SinkKind) {
     let mut sink = Box::pin(kind.start()).await;
     for keys in key_counts {
         let workload = Workload::new(kind, keys);
-        let parked = Box::pin(run(sink, workload, BacklogLocation::Parked, None)).await;
-        let wal = Box::pin(run(parked.sink, workload, BacklogLocation::Wal, None)).await;
+        let this_build = None;
+        let parked =
+            Box::pin(run(sink, workload, BacklogLocation::Parked, this_build.clone())).await;
+        let wal = Box::pin(run(parked.sink, workload, BacklogLocation::Wal, this_build)).await;
         sink = wal.sink;
 
         let name = kind.figure_name(keys);
@@ -112,7 +116,7 @@ async fn report_sink(report: &mut Report, kind: SinkKind) {
 }
 
 /// Builds up a backlog during an outage, ends the outage, and times the delivery. Each run has its own PostgreSQL server.
-/// `program` replaces the build under test.
+/// `program` is the relay's executable, or `None` for the build under test.
 async fn run(
     mut sink: OutageSink,
     workload: Workload,
@@ -125,35 +129,35 @@ async fn run(
         BacklogLocation::Wal => "off",
     };
     let source = json!({"wal_budget": wal_budget});
-    let scene = Box::pin(OutageScene::new(Server::Newest, sink, source)).await;
-    let mut link = SinkLink::start(&scene.sink).await;
+    let fixture = Box::pin(OutageScene::new(Server::Newest, sink, source)).await;
+    let mut link = SinkLink::start(&fixture.sink).await;
 
     // Only a build with the feature `sabotage` shortens its waits. Any other build waits 30 s before it parks.
     let mut settings =
-        link.relay_settings(&scene).with("monitor.interval", "1s").with_short_waits();
+        link.relay_settings(&fixture).with("monitor.interval", "1s").with_short_waits();
     if let Some(program) = program {
         settings.program = program;
     }
     let mut relay = Relay::streaming(&settings).await;
 
     link.proxy.close().await;
-    write_backlog(&scene, workload, location).await;
+    write_backlog(&fixture, workload, location).await;
     relay.wait_state("blocked").await;
     match location {
-        BacklogLocation::Parked => wait_until_parked(&scene, &relay, workload).await,
-        BacklogLocation::Wal => assert_nothing_is_parked(&scene).await,
+        BacklogLocation::Parked => wait_until_parked(&fixture, &relay, workload).await,
+        BacklogLocation::Wal => assert_nothing_is_parked(&fixture).await,
     }
     // Otherwise the backlog's WAL could cause a checkpoint during the measurement.
-    scene.database.sql().run("CHECKPOINT").await;
+    fixture.database.sql().run("CHECKPOINT").await;
 
     link.proxy.listen().await;
-    let events_per_second = Box::pin(measure_delivery(&scene, &relay, workload, location)).await;
-    let duplicates = Box::pin(scene.verify()).await;
+    let events_per_second = Box::pin(measure_delivery(&fixture, &relay, workload, location)).await;
+    let duplicates = Box::pin(fixture.verify()).await;
 
     relay.kill();
     // The next run's proxy for Kafka needs the same port.
     link.proxy.close().await;
-    FinishedRun { events_per_second, duplicates, sink: scene.sink }
+    FinishedRun { events_per_second, duplicates, sink: fixture.sink }
 }
 
 /// Gives the sink a new topic, queue or webhook, so that a run does not find the events of the previous one.
@@ -161,7 +165,9 @@ async fn use_empty_destination(sink: &mut OutageSink) {
     match sink {
         OutageSink::Kafka(topics, _) | OutageSink::ProxiedKafka(topics, _) => {
             *topics = Topics::new(topics.brokers(), "catchup");
-            topics.create("order", 6, 1, &[]).await;
+            let partitions = 6;
+            let replication_factor = 1;
+            topics.create("order", partitions, replication_factor, &[]).await;
         }
         OutageSink::Rabbit(broker) => {
             let (virtual_host, server) = &mut **broker;
@@ -172,7 +178,7 @@ async fn use_empty_destination(sink: &mut OutageSink) {
     }
 }
 
-async fn write_backlog(scene: &OutageScene, workload: Workload, location: BacklogLocation) {
+async fn write_backlog(fixture: &OutageScene, workload: Workload, location: BacklogLocation) {
     // The reference run gets no unrelated WAL, because decoding it would lower the rate that the catch-up is compared with.
     let unrelated_wal_bytes = match location {
         BacklogLocation::Parked => UNRELATED_WAL_BYTES_PER_TRANSACTION,
@@ -180,33 +186,36 @@ async fn write_backlog(scene: &OutageScene, workload: Workload, location: Backlo
     };
     let transactions = workload.backlog_events / BACKLOG_EVENTS_PER_TRANSACTION;
     for _ in 0..transactions {
-        scene.write(BACKLOG_EVENTS_PER_TRANSACTION, workload.keys, unrelated_wal_bytes).await;
+        fixture.write(BACKLOG_EVENTS_PER_TRANSACTION, workload.keys, unrelated_wal_bytes).await;
     }
 }
 
 /// Waits until the whole backlog is parked and the slot has advanced past it. Panics if parking stops short of that.
-async fn wait_until_parked(scene: &OutageScene, relay: &Relay, workload: Workload) {
+async fn wait_until_parked(fixture: &OutageScene, relay: &Relay, workload: Workload) {
     wait_while_moving("the whole backlog to be parked", async || {
-        let parked_events = scene.parked().await;
+        let parked_events = fixture.parked().await;
         if parked_events == workload.backlog_events {
             return Ok(());
         }
 
         let status = relay.status().await.unwrap_or_default();
+        // `capped` means that the relay has paused parking until more WAL is written.
         let needs_more_wal = status["wal_budget"]["state"] == "capped";
         if needs_more_wal {
-            scene.write(0, workload.keys, UNRELATED_WAL_BYTES_PER_TRANSACTION).await;
+            let events = 0;
+            fixture.write(events, workload.keys, UNRELATED_WAL_BYTES_PER_TRANSACTION).await;
         }
+        // The wait continues for as long as this number keeps changing.
         Err(parked_events)
     })
     .await;
 
-    let wal_end = scene.database.wal_end().await;
-    scene.database.wait_confirmed(wal_end).await;
+    let wal_end = fixture.database.wal_end().await;
+    fixture.database.wait_confirmed(wal_end).await;
 }
 
-async fn assert_nothing_is_parked(scene: &OutageScene) {
-    assert_eq!(scene.parked().await, 0, "events were parked despite `wal_budget: off`");
+async fn assert_nothing_is_parked(fixture: &OutageScene) {
+    assert_eq!(fixture.parked().await, 0, "events were parked despite `wal_budget: off`");
 }
 
 /// Returns the events per second from the first delivery until the relay has caught up.
@@ -214,7 +223,7 @@ async fn assert_nothing_is_parked(scene: &OutageScene) {
 /// The relay's metric does not tell the backlog from live events. So the live traffic stops once as many events are delivered as
 /// the backlog has, and the time runs until all events of both kinds are delivered. The rate counts both kinds.
 async fn measure_delivery(
-    scene: &OutageScene,
+    fixture: &OutageScene,
     relay: &Relay,
     workload: Workload,
     location: BacklogLocation,
@@ -226,10 +235,11 @@ async fn measure_delivery(
 
     tokio::select! {
         _ = reached(relay, DELIVERED_METRIC, workload.backlog_events as f64) => {}
-        () = write_live_traffic(scene, workload, location) => {}
+        () = write_live_traffic(fixture, workload, location) => {}
     }
-    // This query shares the writer's connection, so its result includes a write that was still running.
-    let written_events = scene.number("SELECT last_value FROM number").await;
+    // The sequence `number` numbers the events. This query shares the writer's connection, so its result includes a write
+    // that was still running.
+    let written_events = fixture.number("SELECT last_value FROM number").await;
     let finished_at = reached(relay, DELIVERED_METRIC, written_events as f64).await;
 
     let timed_events = written_events as f64 - delivered_before_start;
@@ -237,13 +247,16 @@ async fn measure_delivery(
 }
 
 /// Writes events for the backlog's keys until it is cancelled. In a reference run, it also keeps checking that nothing is parked.
-async fn write_live_traffic(scene: &OutageScene, workload: Workload, location: BacklogLocation) {
+async fn write_live_traffic(fixture: &OutageScene, workload: Workload, location: BacklogLocation) {
     let mut ticks = interval(Duration::from_secs(1) / LIVE_TRANSACTIONS_PER_SECOND);
     loop {
         ticks.tick().await;
-        scene.write(workload.live_events_per_transaction, workload.keys, 0).await;
+        let unrelated_wal_bytes = 0;
+        fixture
+            .write(workload.live_events_per_transaction, workload.keys, unrelated_wal_bytes)
+            .await;
         if location == BacklogLocation::Wal {
-            assert_nothing_is_parked(scene).await;
+            assert_nothing_is_parked(fixture).await;
         }
     }
 }
@@ -297,8 +310,12 @@ impl Workload {
 impl SinkLink {
     async fn start(sink: &OutageSink) -> Self {
         let sink_port = match sink {
+            // This listener advertises another port than the one on which it listens.
             OutageSink::Kafka(_, kafka) => port_of(&kafka.brokers_of(KafkaListener::Elsewhere)),
-            OutageSink::Rabbit(broker) => broker.0.node().port,
+            OutageSink::Rabbit(broker) => {
+                let (virtual_host, _) = &**broker;
+                virtual_host.node().port
+            }
             OutageSink::Webhook(server) => server.nginx.port,
             OutageSink::ProxiedKafka(..) => unreachable!("the benchmark starts its own broker"),
         };
@@ -313,16 +330,17 @@ impl SinkLink {
         Self { proxy, _delay: delay }
     }
 
-    /// Returns the scene's settings, changed so that the relay reaches its sink through this link.
-    fn relay_settings(&self, scene: &OutageScene) -> Settings {
-        let settings = scene.settings.clone();
+    /// Returns the fixture's settings, changed so that the relay reaches its sink through this link.
+    fn relay_settings(&self, fixture: &OutageScene) -> Settings {
+        let settings = fixture.settings.clone();
         let port = self.proxy.port();
-        match &scene.sink {
+        match &fixture.sink {
             OutageSink::Kafka(..) | OutageSink::ProxiedKafka(..) => {
                 settings.with("sinks.events.kafka.brokers", format!("127.0.0.1:{port}"))
             }
             OutageSink::Rabbit(broker) => {
-                settings.with("sinks.tasks.rabbitmq.url", broker.0.relay_url_through(port))
+                let (virtual_host, _) = &**broker;
+                settings.with("sinks.tasks.rabbitmq.url", virtual_host.relay_url_through(port))
             }
             OutageSink::Webhook(_) => {
                 settings.with("sinks.out.http.url", format!("http://127.0.0.1:{port}"))

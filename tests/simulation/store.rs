@@ -1,4 +1,15 @@
-//! An in-memory store. [`crate::conformance`] tests it and the PostgreSQL store against the same expectations.
+//! Implements the store of parked events and receipts in memory, for the simulation. [`crate::conformance`] tests it and
+//! the PostgreSQL store against the same expectations.
+//!
+//! A *queue* is the stored events of one table, sink and ordering key. An event without a key is a queue of its own.
+//! Each row has one of these states:
+//!
+//! | State | Meaning |
+//! |---|---|
+//! | `Parked` | The event waits in its queue for a retry |
+//! | `Halted` | The event has halted the relay. The next session removes the row, and reads the event from the source again |
+//! | `Dead` | The event is a dead letter, and has left its queue |
+//! | `Skipped` | An operator has skipped the event |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +27,7 @@ use pgoutbox::internals::relay::{
 pub trait Log {
     /// Commits a write.
     fn append(&mut self);
-    /// The barrier for a write that has just committed.
+    /// Returns the barrier for a write that has just committed, or `None` if the source uses no barriers.
     fn barrier(&self) -> Option<Position>;
 }
 
@@ -24,6 +35,7 @@ pub trait Log {
 pub struct MemoryStore {
     pub rows: BTreeMap<Place, ParkedEvent>,
     pub receipts: BTreeSet<ReceiptKey>,
+    /// The fencing epoch, which each session increments when it opens the store.
     epoch: u32,
 }
 
@@ -31,10 +43,12 @@ pub struct MemoryStore {
 #[derive(Clone, Copy)]
 pub struct Lease {
     epoch: u32,
+    /// The position from which the session reads its source.
     start: Position,
 }
 
 impl MemoryStore {
+    /// Opens the store for a session that reads from `start`, and fences all earlier sessions.
     pub fn open(&mut self, start: Position, wal: &mut impl Log) -> (Lease, StoreContent) {
         self.epoch += 1;
         self.rows.retain(|_, row| row.fate != Fate::Halted);
@@ -42,22 +56,26 @@ impl MemoryStore {
         (Lease { epoch: self.epoch, start }, self.content(start, wal.barrier()))
     }
 
-    /// Returns whether any row changed.
+    /// Gives each row the sink, destination and key that the routes of `config` assign. Returns whether any row changed.
     pub fn reroute(&mut self, config: &Config) -> bool {
         let mut rerouter = Rerouter::new(config);
         let mut has_changed = false;
         for row in self.rows.values_mut() {
             let assignment = rerouter.assign(row);
-            has_changed |= assignment != Assignment::of(row);
+            if assignment != Assignment::of(row) {
+                has_changed = true;
+            }
             assign(row, assignment);
         }
         has_changed
     }
 
-    /// Removes the rows that a table read parked from its cursor on, since it reads them again.
+    /// Removes the rows that a backfill parked from its `cursor` on, because it will read them again. Skipped rows stay.
+    /// All rows of one backfill have the same commit LSN.
     pub fn forget_from(&mut self, cursor: Place) {
         self.rows.retain(|place, row| {
-            place.commit_lsn != cursor.commit_lsn || *place < cursor || row.fate == Fate::Skipped
+            let is_read_again = place.commit_lsn == cursor.commit_lsn && *place >= cursor;
+            !is_read_again || row.fate == Fate::Skipped
         });
     }
 
@@ -73,39 +91,52 @@ impl MemoryStore {
         lease.epoch == self.epoch
     }
 
+    /// Runs `job` and returns its answer. Only the job that records a rejection has none, because it is best effort.
     pub fn execute(
         &mut self,
         lease: Lease,
         job: &StoreJob,
         wal: &mut impl Log,
     ) -> Option<StoreAnswer> {
-        // A receipt is a fact whoever writes it.
-        if is_write(job) && !matches!(job, StoreJob::Record(_)) && !self.is_held_by(lease) {
+        // Receipts are exempt from fencing, because an outcome is true whichever relay records it.
+        let needs_lease = is_write(job) && !matches!(job, StoreJob::Record(_));
+        if needs_lease && !self.is_held_by(lease) {
+            if matches!(job, StoreJob::Refuse(..)) {
+                return None;
+            }
             let fenced = StoreAnswer::Fenced(Failure::definite("another relay holds the slot"));
-            return (!matches!(job, StoreJob::Refuse(..))).then_some(fenced);
+            return Some(fenced);
         }
+
         if is_write(job) {
             wal.append();
         }
         let barrier = wal.barrier();
+
         Some(match job {
             StoreJob::Park(events) => {
-                events.iter().for_each(|event| self.park(event));
+                for event in events {
+                    self.park(event);
+                }
                 StoreAnswer::Parked(Ok(ParkReceipt { missing: Vec::new(), barrier }))
             }
-            StoreJob::Load(firsts, limit) => StoreAnswer::Loaded(Ok(firsts
-                .iter()
-                .map(|first| self.page(*first, *limit))
-                .collect())),
+            StoreJob::Load(queue_heads, limit) => {
+                let pages = queue_heads.iter().map(|head| self.page(*head, *limit));
+                StoreAnswer::Loaded(Ok(pages.collect()))
+            }
             StoreJob::Remove(places, dead) => {
-                dead.iter().for_each(|(place, refusal)| self.bury(*place, refusal));
-                let is_delivered =
-                    |place: &Place| places.contains(place) && dead.iter().all(|it| it.0 != *place);
+                // All `places` leave their queues. Those in `dead` were permanently rejected, and the others were delivered.
+                for (place, rejection) in dead {
+                    self.bury(*place, rejection);
+                }
+                let is_delivered = |place: &Place| {
+                    places.contains(place) && dead.iter().all(|(dead_place, _)| dead_place != place)
+                };
                 self.rows.retain(|place, row| !(is_waiting(row) && is_delivered(place)));
                 StoreAnswer::Removed { events: places.len().saturating_sub(dead.len()), barrier }
             }
-            StoreJob::Refuse(place, refusal) => {
-                self.refuse(*place, refusal);
+            StoreJob::Refuse(place, rejection) => {
+                self.refuse(*place, rejection);
                 return None;
             }
             StoreJob::Record(batches) => {
@@ -113,45 +144,56 @@ impl MemoryStore {
                 StoreAnswer::Recorded
             }
             StoreJob::Ask(request) => {
-                let affected = match request {
+                let affected_places = match request {
                     ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
                         Vec::new()
                     }
                     ParkedRequest::Retry(filter) => self.retry(filter),
                     ParkedRequest::Skip { filter, .. } => self.skip(filter),
                 };
-                StoreAnswer::Asked(Ok((affected, self.content(lease.start, barrier))))
+                StoreAnswer::Asked(Ok((affected_places, self.content(lease.start, barrier))))
             }
         })
     }
 
+    /// Stores `event`, or updates the row at its place. A halted row takes the event's route and state, and a parked row can
+    /// become dead or skipped. A row keeps its last rejection unless the event has one.
     fn park(&mut self, event: &ParkedEvent) {
         let row = self.rows.entry(event.place).or_insert_with(|| event.clone());
-        if row.fate == Fate::Halted {
-            assign(row, Assignment::of(event));
+        match (row.fate, event.fate) {
+            (Fate::Halted, _) => {
+                assign(row, Assignment::of(event));
+                row.fate = event.fate;
+            }
+            (Fate::Parked, Fate::Dead | Fate::Skipped) => row.fate = event.fate,
+            _ => {}
         }
-        if let (Fate::Halted, _) | (Fate::Parked, Fate::Dead | Fate::Skipped) =
-            (row.fate, event.fate)
-        {
-            row.fate = event.fate;
+        if let Some(rejection) = &event.refusal {
+            row.refusal = Some(rejection.clone());
         }
-        row.refusal = event.refusal.clone().or(row.refusal.take());
     }
 
-    fn refuse(&mut self, place: Place, refusal: &Refusal) -> Option<&mut ParkedEvent> {
+    /// Records a rejection in the row at `place`, and returns that row. Returns `None` if no event waits there.
+    fn refuse(&mut self, place: Place, rejection: &Refusal) -> Option<&mut ParkedEvent> {
         let row = self.rows.get_mut(&place).filter(|row| is_waiting(row))?;
-        row.refusal = Some(refusal.clone());
+        row.refusal = Some(rejection.clone());
         Some(row)
     }
 
-    fn bury(&mut self, place: Place, refusal: &Refusal) {
-        let Some(row) = self.refuse(place, refusal) else { return };
-        match &refusal.letter {
-            Some(letter) => (row.key, row.destination) = (None, letter.destination.clone()),
+    /// Takes a permanently rejected event out of its queue. If it has yet to reach a dead-letter destination, it stays
+    /// parked for that destination, without a key.
+    fn bury(&mut self, place: Place, rejection: &Refusal) {
+        let Some(row) = self.refuse(place, rejection) else { return };
+        match &rejection.letter {
+            Some(letter) => {
+                row.key = None;
+                row.destination = letter.destination.clone();
+            }
             None => row.fate = Fate::Dead,
         }
     }
 
+    /// Returns up to `limit` parked events of the queue that starts at `first`.
     fn page(&self, first: Place, limit: usize) -> ParkedPage {
         let head = self.rows.get(&first);
         let rows = self.rows.range(first..).map(|(_, row)| row);
@@ -162,22 +204,27 @@ impl MemoryStore {
         ParkedPage { first, events, next: rows.next().map(|row| row.place) }
     }
 
+    /// Skips the rows that match `filter`, and returns the places of those that were not skipped before.
     fn skip(&mut self, filter: &ParkedFilter) -> Vec<Place> {
-        let rows =
-            self.rows.values_mut().filter(|row| row.fate != Fate::Skipped && selects(filter, row));
-        let skip = |row: &mut ParkedEvent| {
-            row.fate = Fate::Skipped;
-            row.place
-        };
-        rows.map(skip).collect()
+        let mut skipped_places = Vec::new();
+        for row in self.rows.values_mut() {
+            if row.fate != Fate::Skipped && selects(filter, row) {
+                row.fate = Fate::Skipped;
+                skipped_places.push(row.place);
+            }
+        }
+        skipped_places
     }
 
+    /// Parks the dead and skipped rows again that `filter` names by ID. Returns the first place of each queue that has a
+    /// matching row.
     fn retry(&mut self, filter: &ParkedFilter) -> Vec<Place> {
         for row in
             self.rows.values_mut().filter(|row| !is_waiting(row) && filter.ids.contains(&row.id))
         {
             row.fate = Fate::Parked;
         }
+
         let queues = self.queues(is_waiting).into_iter();
         queues
             .filter(|rows| rows.iter().any(|row| selects(filter, row)))
@@ -185,6 +232,7 @@ impl MemoryStore {
             .collect()
     }
 
+    /// Groups the rows that satisfy `includes` into their queues, each ordered by place.
     fn queues(&self, includes: fn(&ParkedEvent) -> bool) -> Vec<Vec<&ParkedEvent>> {
         let mut queues: Vec<Vec<&ParkedEvent>> = Vec::new();
         for row in self.rows.values().filter(|row| includes(row)) {
@@ -196,6 +244,7 @@ impl MemoryStore {
         queues
     }
 
+    /// Summarizes the store for a session that reads from `start`: its queues, its totals, and the events it may see again.
     fn content(&self, start: Position, barrier: Option<Position>) -> StoreContent {
         let mut content = StoreContent { barrier, ..StoreContent::default() };
         for rows in self.queues(|row| row.fate == Fate::Parked) {
@@ -216,11 +265,13 @@ impl MemoryStore {
                 events,
             });
         }
+
         for row in self.rows.values().filter(|row| row.fate != Fate::Halted) {
             if row.fate != Fate::Skipped {
                 content.totals.events += 1;
                 content.totals.bytes += row.event.tuple.size() as u64;
             }
+            // The source may redeliver this event, so the core must know that it is already stored.
             if row.place.commit_lsn >= start.lsn() {
                 content.kept.insert((row.place, row.id.clone()));
             }
@@ -233,6 +284,7 @@ pub fn receipt_key(id: usize) -> ReceiptKey {
     ReceiptKey::new(id.to_string().as_bytes(), None)
 }
 
+/// Returns whether `job` commits a write. A retry does only if it names IDs, whose rows it may have to park again.
 pub fn is_write(job: &StoreJob) -> bool {
     match job {
         StoreJob::Load(..) | StoreJob::Ask(ParkedRequest::Refresh | ParkedRequest::Resend) => false,
@@ -241,6 +293,7 @@ pub fn is_write(job: &StoreJob) -> bool {
     }
 }
 
+/// Returns whether the event still waits to be delivered.
 pub fn is_waiting(row: &ParkedEvent) -> bool {
     matches!(row.fate, Fate::Parked | Fate::Halted)
 }
@@ -253,10 +306,13 @@ fn assign(row: &mut ParkedEvent, Assignment { sink, destination, key }: Assignme
 
 fn same_queue(a: &ParkedEvent, b: &ParkedEvent) -> bool {
     let is_same_table = a.event.shape.table == b.event.shape.table;
-    is_same_table && a.sink == b.sink && a.key == b.key && (a.key.is_some() || a.place == b.place)
+    // An event without a key shares its queue with no other event.
+    let is_same_key = a.key == b.key && (a.key.is_some() || a.place == b.place);
+    is_same_table && a.sink == b.sink && is_same_key
 }
 
-/// Supports the filters of the requests below. The core passes the others through unread.
+/// Returns whether `row` matches `filter`. Only `all` and `ids` are implemented. The core passes the other conditions
+/// to the store unread, so simulating them would test nothing.
 fn selects(filter: &ParkedFilter, row: &ParkedEvent) -> bool {
     filter.all || filter.ids.contains(&row.id)
 }
@@ -265,6 +321,7 @@ fn by_ids(ids: &[usize]) -> ParkedFilter {
     ParkedFilter { ids: ids.iter().map(usize::to_string).collect(), ..ParkedFilter::default() }
 }
 
+/// Builds an operator's request to retry the events `ids`.
 pub fn retry(ids: &[usize]) -> ParkedRequest {
     ParkedRequest::Retry(by_ids(ids))
 }
@@ -273,6 +330,7 @@ pub fn retry_all() -> ParkedRequest {
     ParkedRequest::Retry(ParkedFilter { all: true, ..ParkedFilter::default() })
 }
 
+/// Builds an operator's request to skip the events `ids`.
 pub fn skip(ids: &[usize]) -> ParkedRequest {
     ParkedRequest::Skip {
         filter: by_ids(ids),

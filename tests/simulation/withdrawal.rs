@@ -1,4 +1,10 @@
-//! Events that are parked or skipped while their broker is unreachable.
+//! Tests that the relay withdraws events from the sink's client when they are parked or skipped while their broker is
+//! unreachable. Otherwise, the client would still send them once the broker returns.
+//!
+//! `replay` simulates a list of actions, ends all faults, and panics if a guarantee is violated. `Insert` takes a key, a
+//! topic and the kind of event, and `Wait` takes milliseconds. `Run` lets the source, the sinks and the store work once,
+//! and `Reports` hands the sinks' reports to the core. `Skip(0)` is an operator's skip of the first rejected or
+//! stored event.
 
 #![allow(clippy::enum_glob_use, reason = "histories are written as the simulation prints them")]
 
@@ -16,13 +22,17 @@ const PARKED: &[Action] = &[
 
 #[test]
 fn a_client_that_keeps_withdrawn_events_is_caught() {
-    for (then, check) in [(&[][..], Check::Duplicate), (&[Skip(0), RunStore][..], Check::Skip)] {
-        // A takeover that does not involve these events is no excuse.
-        for start in [&[][..], &[Takeover]] {
-            let actions = [start, PARKED, then].concat();
+    // `LeakyClient` sends withdrawn events anyway. That duplicates a parked event, or delivers a skipped one.
+    for (suffix, violated_check) in
+        [(&[][..], Check::Duplicate), (&[Skip(0), RunStore][..], Check::Skip)]
+    {
+        // The checks tolerate duplicates of events in flight at a takeover, but an earlier takeover must not hide the bug.
+        for prefix in [&[][..], &[Takeover]] {
+            let actions = [prefix, PARKED, suffix].concat();
+            // The same actions pass with a correct client.
             replay(&[SmallWindow], &actions);
             let history = History { settings: vec![SmallWindow, LeakyClient], actions };
-            assert_eq!(world::run_verbose(&history).unwrap_err().check, check);
+            assert_eq!(world::run_verbose(&history).unwrap_err().check, violated_check);
         }
     }
 }
@@ -32,9 +42,12 @@ fn a_client_that_keeps_withdrawn_events_is_caught() {
 fn a_skip_withdraws_a_retry_from_an_unreachable_broker() {
     for policy in ["park", "halt"] {
         replay(&[Refused(policy)], &[
-            Insert(0, 0, Poison), Run, Run, Refresh, RunStore, RunStore, AcceptPoison(true), Wait(60_000), RunStore,
-            Wait(250), ExpectInFlight(Kafka, 1), BrokerDown(Kafka), Reports, Skip(0), ExpectInFlight(Kafka, 0), Reports,
-            Wait(3000), RunStore,
+            // Kafka rejects the event, and the relay stores it.
+            Insert(0, 0, Poison), Run, Run, Refresh, RunStore, RunStore,
+            // Kafka would now accept it, and after the backoff its retry is in flight.
+            AcceptPoison(true), Wait(60_000), RunStore, Wait(250), ExpectInFlight(Kafka, 1),
+            // Kafka goes down, and the skip must leave nothing in flight.
+            BrokerDown(Kafka), Reports, Skip(0), ExpectInFlight(Kafka, 0), Reports, Wait(3000), RunStore,
         ]);
     }
 }

@@ -1,4 +1,12 @@
-//! The queues between a session and the store, and the ways in which a job fails.
+//! Models the task that runs a simulated session's store jobs in order. An [`Execution`] says how the next job goes:
+//!
+//! | Execution | Effect |
+//! |---|---|
+//! | `Complete` | The job succeeds |
+//! | `Failed` | The job fails without an effect |
+//! | `Uncertain` | The job commits, but its result is lost |
+//! | `Partial` | A load returns only one event, and parking does not find the outbox rows of oversized events |
+//! | `OmitsFirst` | Parking leaves out its first event |
 
 use std::collections::VecDeque;
 
@@ -13,10 +21,13 @@ use crate::store::{Lease, is_write};
 use crate::world::World;
 
 pub struct Worker {
+    /// The session's right to write to the store, which ends when another session opens it.
     pub lease: Lease,
     pub jobs: VecDeque<StoreJob>,
+    /// The answers that the core has not taken yet.
     pub answers: VecDeque<StoreAnswer>,
-    /// The first job may have been applied, so it is repeated until it succeeds.
+    /// Whether the first job is being retried, because it may have been applied or must not be lost. The retry always
+    /// succeeds.
     is_repeating: bool,
 }
 
@@ -25,24 +36,30 @@ impl Worker {
         Self { lease, jobs: VecDeque::new(), answers: VecDeque::new(), is_repeating: false }
     }
 
+    /// Runs the oldest job, if there is one. Then it queues the answer, or puts the job back for a retry.
     pub fn execute(&mut self, execution: Execution, world: &mut World<'_>) {
         let Some(mut job) = self.jobs.pop_front() else { return };
-        let execution =
-            if std::mem::take(&mut self.is_repeating) { Execution::Complete } else { execution };
-        let mut missing = Vec::new();
+        let execution = if self.is_repeating { Execution::Complete } else { execution };
+        self.is_repeating = false;
+
+        // Reduce the job to the part that succeeds, and collect the places of the events that will not be stored.
+        let mut missing_places = Vec::new();
         match (execution, &mut job) {
-            (Execution::Partial, StoreJob::Load(firsts, limit)) => {
-                firsts.truncate(1);
+            (Execution::Partial, StoreJob::Load(queue_heads, limit)) => {
+                queue_heads.truncate(1);
                 *limit = 1;
             }
             (Execution::Partial, StoreJob::Park(events)) => {
-                missing.extend(
+                missing_places.extend(
                     events.extract_if(.., |event| needs_row(event)).map(|event| event.place),
                 );
             }
-            (Execution::OmitsFirst, StoreJob::Park(events)) => missing.push(events.remove(0).place),
+            (Execution::OmitsFirst, StoreJob::Park(events)) => {
+                missing_places.push(events.remove(0).place)
+            }
             _ => {}
         }
+
         let mut answer = None;
         if execution != Execution::Failed {
             answer = world.store.execute(self.lease, &job, &mut world.wal);
@@ -51,24 +68,28 @@ impl Worker {
             }
         }
         if let Some(StoreAnswer::Parked(Ok(receipt))) = &mut answer {
-            world.coverage.mark_if(Reached::MissingRow, !missing.is_empty());
-            receipt.missing = missing;
+            world.coverage.mark_if(Reached::MissingRow, !missing_places.is_empty());
+            receipt.missing = missing_places;
         }
         world.coverage.mark_if(Reached::FailedJob, execution == Execution::Failed);
         world
             .coverage
             .mark_if(Reached::UncertainWrite, execution == Execution::Uncertain && is_write(&job));
-        // The lost answer would have warned the operator, who may retry the skipped events.
+
+        // The lost answer of a skip would have warned the operator that a broker may have the events. The operator may retry
+        // them, so the checks must tolerate duplicates.
         if let (Execution::Uncertain, StoreJob::Ask(ParkedRequest::Skip { filter, .. })) =
             (execution, &job)
         {
-            filter
-                .ids
-                .iter()
-                .for_each(|id| world.facts[id.parse::<usize>().unwrap()].may_repeat = true);
+            for id in &filter.ids {
+                let id: usize = id.parse().unwrap();
+                world.facts[id].may_repeat = true;
+            }
         }
+
         let failure = || Failure::transient("the store failed");
-        self.answers.extend(match (execution, &job) {
+        let answer_for_core = match (execution, &job) {
+            // Recording a rejection is best effort, so its failure is neither reported nor retried.
             (Execution::Complete | Execution::Partial | Execution::OmitsFirst, _)
             | (_, StoreJob::Refuse(..)) => answer,
             (Execution::Failed, StoreJob::Park(_)) => Some(StoreAnswer::Parked(Err(failure()))),
@@ -79,10 +100,14 @@ impl Worker {
                 self.jobs.push_front(job);
                 None
             }
-        });
+        };
+        if let Some(answer) = answer_for_core {
+            self.answers.push_back(answer);
+        }
     }
 }
 
+/// Returns whether parking `event` must read its outbox row, because a value was too large to be kept in memory.
 fn needs_row(event: &ParkedEvent) -> bool {
     event.fate == Fate::Parked
         && event.event.tuple.values().any(|value| matches!(value, Value::Omitted(_)))

@@ -1,4 +1,7 @@
-//! The state that outlives a relay process, and the loop that restarts processes and sessions.
+//! Runs one simulation. [`World`] has the state that outlives a relay process, and restarts processes and sessions.
+//!
+//! Tests call [`run`] with a *history*: the settings and the list of actions to simulate. The *drain* follows the last
+//! action: all faults end, and the relay must settle every event. The same history always has the same result.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -27,7 +30,7 @@ use crate::sinks::{Conditions, Message, SharedClient};
 use crate::source::Wal;
 use crate::store::MemoryStore;
 
-/// Repeated after a history until everything has drained. The wait is the longest backoff.
+/// The actions that the drain repeats until nothing is left to do. The wait, in milliseconds, is the longest backoff.
 const DRAIN_ROUND: [Action; 7] = [
     Action::Heal,
     Action::Run,
@@ -37,55 +40,69 @@ const DRAIN_ROUND: [Action; 7] = [
     Action::Run,
     Action::SkipUndeliverable,
 ];
-/// Under a rate limit, a round delivers only one event.
+/// The limit on the rounds of a drain. It is high because a round delivers only one event under a rate limit.
 const DRAIN_ROUNDS: usize = 500;
 
+/// The simulated clock, database and brokers, and what the checks have recorded about them.
 pub struct World<'h> {
     pub config: Rc<Config>,
     pub now: Now,
     pub wal: Wal,
     pub store: MemoryStore,
     pub resend: StoredResend,
+    /// What the checks have recorded about the current resend.
     pub resend_facts: ResendFacts,
+    /// The keys that were unfinished when a resend recorded their whole table as incomplete.
     pub abandoned_keys: BTreeSet<AbandonedKey>,
+    /// The brokers' current state and faults.
     pub conditions: Conditions,
     pub routing: Routing,
     /// What the brokers have stored, in order.
     pub messages: Vec<Message>,
-    /// How many of them there were when the last session began.
+    /// The length of `messages` when the last session began.
     pub earlier_messages: usize,
-    /// Indexed by event ID.
+    /// What the checks know about each committed event, indexed by its ID.
     pub facts: Vec<Facts>,
+    /// The number of events that precede the confirmed position.
     pub confirmed_events: usize,
-    /// The superseded processes that will resume when their successor exits.
+    /// The number of relay processes that were frozen by a takeover, and will resume when their successor exits.
     pub frozen_processes: usize,
+    /// The noteworthy situations that this simulation has reached.
     pub coverage: Coverage,
     history: &'h History,
+    /// The number of actions so far, including those of the drain.
     pub actions_taken: usize,
+    /// The running hash that becomes [`Summary::trace`].
     trace: DefaultHasher,
     prints_trace: bool,
 }
 
+/// The result of a simulation that has passed all checks.
 #[derive(Debug)]
 pub struct Summary {
     pub coverage: Coverage,
-    /// A hash of the core's effects and the brokers' messages.
+    /// A hash of the core's effects and the brokers' messages, which shows whether two runs behaved identically.
     pub trace: u64,
 }
 
+/// Simulates `history` and the drain. The error is the first violated check, or a panic.
 pub fn run(history: &History) -> Checked<Summary> {
-    simulate(history, false)
+    let prints_trace = false;
+    simulate(history, prints_trace)
 }
 
-/// Also prints each action and its effects.
+/// Simulates `history` like [`run`], and prints each action and its effects.
 pub fn run_verbose(history: &History) -> Checked<Summary> {
-    simulate(history, true)
+    let prints_trace = true;
+    simulate(history, prints_trace)
 }
 
 fn simulate(history: &History, prints_trace: bool) -> Checked<Summary> {
     let run = || {
         let mut world = World::new(history, prints_trace);
+        // The slot starts after a first record, because a backfill needs the LSN below the slot's.
         world.wal.slot = world.wal.advance();
+        // Start a new relay process whenever one stops or crashes.
         while world.run_process()? != Exit::Drained {}
         Ok(Summary { coverage: world.coverage, trace: world.trace.finish() })
     };
@@ -130,18 +147,18 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Plays the supervisor's part, until the process ends or the history has drained.
+    /// Starts a relay process and runs its sessions as the supervisor would, until it exits or the drain is complete.
     pub fn run_process(&mut self) -> Checked<Exit> {
         let journal = Journal::default();
         let metrics = METRICS.with(Arc::clone);
         let clients = Broker::ALL.map(|broker| SharedClient::new(broker, self.conditions));
-        let mut dispatch = Dispatch::new(self.config.max_rate, journal.clone(), 0);
-        for (name, client) in
-            Broker::ALL.map(|it| self.routing.sink_name(it)).into_iter().zip(&clients)
-        {
-            let (sink, mailbox) =
-                (Box::new(client.clone()) as Sink, client.0.lock().mailbox.clone());
-            let batches = sink.lanes() == Lanes::SlowStart;
+        let random_seed = 0;
+        let mut dispatch = Dispatch::new(self.config.max_rate, journal.clone(), random_seed);
+        let sink_names = Broker::ALL.map(|broker| self.routing.sink_name(broker));
+        for (name, client) in sink_names.into_iter().zip(&clients) {
+            let sink: Sink = Box::new(client.clone());
+            let mailbox = client.0.lock().mailbox.clone();
+            let is_kafka = sink.lanes() == Lanes::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),
                 sink,
@@ -149,25 +166,33 @@ impl<'h> World<'h> {
                 metrics.sink(name).unwrap().clone(),
                 self.now.instant,
             );
-            if batches {
+            if is_kafka {
                 dispatch.batch_adaptively(self.config.max_sink_delay());
             }
         }
+
         let mut schema = LoadedSchema::new(self.now.instant);
         let config = match self.has(Setting::Registry) {
             true => schema.attach(&self.config).into(),
             false => Rc::clone(&self.config),
         };
         let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, Vec::new());
+
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
-            // A resend knows only the transactions that its own session has streamed.
+            // A resend can wait only for the invisible transactions that its own session has streamed, so all earlier ones become
+            // visible now.
             self.wal.reveal_commits();
             self.prepare_store();
             self.earlier_messages = self.messages.len();
-            clients.iter().for_each(|client| client.0.lock().abandon());
+            // The new session will not learn the outcome of the messages that are still in flight.
+            for client in &clients {
+                client.0.lock().abandon();
+            }
+
             start = match Session::open(self, &mut pipeline, &clients, &mut schema, start).run()? {
+                // A backfill resumes at its stored cursor, which the model keeps in `wal.slot`.
                 Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,
                 Exit::Reopen => {
@@ -179,55 +204,68 @@ impl<'h> World<'h> {
         }
     }
 
+    /// Changes the configuration for the next process.
     pub fn reconfigure(&mut self, edit: Edit) {
         let mut earlier_actions = self.history.actions.iter().take(self.actions_taken);
         let follows_takeover = earlier_actions.any(|action| *action == Action::Takeover);
         self.coverage.mark_if(Reached::ReconfiguredAfterTakeover, follows_takeover);
+
         self.routing.apply(edit);
         self.resend_facts.was_reconfigured = true;
         self.config = fixtures::routed_config(&self.history.settings, self.routing);
-        self.observe_routes(0);
+        // Any event, however old, may have lost its route.
+        let first_event_id = 0;
+        self.observe_routes(first_event_id);
     }
 
-    /// The read ends before the first stored event, which keeps its place.
+    /// Starts a backfill of up to `limit` unconfirmed events, unless one is in progress. A backfill gives its events new
+    /// places, so it ends before the first event in the store, whose place must not change.
     pub fn begin_table_read(&mut self, limit: usize) {
-        let first = self.wal.events_before(self.wal.slot);
-        let events = self.wal.events[first..].iter().take(limit);
+        let first_id = self.wal.events_before(self.wal.slot);
+        let events = self.wal.events[first_id..].iter().take(limit);
         let count = events.take_while(|it| !self.store.rows.contains_key(&it.place)).count();
         if count > 0 && self.wal.table_read.is_none() {
-            let mut later = self.store.rows.range(self.wal.slot.next_row()..);
-            self.coverage.mark_if(Reached::TableReadBeforeParked, later.next().is_some());
-            self.wal.begin_table_read(first..first + count);
+            let mut later_stored_rows = self.store.rows.range(self.wal.slot.next_row()..);
+            self.coverage
+                .mark_if(Reached::TableReadBeforeParked, later_stored_rows.next().is_some());
+            self.wal.begin_table_read(first_id..first_id + count);
         }
     }
 
-    /// Plays the backend's part before a session.
+    /// Does what the backend does before a session: removes the parked events that a backfill will read again, and applies
+    /// the current routes to the others.
     fn prepare_store(&mut self) {
         if self.wal.table_read.is_some() {
             self.store.forget_from(self.wal.slot.next_row());
             self.confirmed_events = self.wal.events_before(self.wal.slot);
             self.observe_store();
         }
-        self.coverage.mark_if(Reached::Rerouted, self.store.reroute(&self.config));
+        let has_rerouted = self.store.reroute(&self.config);
+        self.coverage.mark_if(Reached::Rerouted, has_rerouted);
     }
 
     pub fn has(&self, setting: Setting) -> bool {
         self.history.settings.contains(&setting)
     }
 
+    /// Returns whether the drain has begun, whose first action ends all faults.
     pub fn is_healed(&self) -> bool {
         self.actions_taken > self.history.actions.len()
     }
 
-    /// `None` if the drain takes too long.
+    /// Returns the next action of the history, and then those of the drain. Returns `None` if the drain takes too long.
     pub fn next_action(&mut self) -> Option<Action> {
-        let action = match self.actions_taken.checked_sub(self.history.actions.len()) {
-            None => self.history.actions[self.actions_taken],
-            Some(nth) if nth < DRAIN_ROUNDS * DRAIN_ROUND.len() => {
-                DRAIN_ROUND[nth % DRAIN_ROUND.len()]
+        let history_length = self.history.actions.len();
+        let action = if self.actions_taken < history_length {
+            self.history.actions[self.actions_taken]
+        } else {
+            let drain_step = self.actions_taken - history_length;
+            if drain_step >= DRAIN_ROUNDS * DRAIN_ROUND.len() {
+                return None;
             }
-            Some(_) => return None,
+            DRAIN_ROUND[drain_step % DRAIN_ROUND.len()]
         };
+
         self.actions_taken += 1;
         if self.prints_trace {
             println!("{action:?}");
@@ -235,12 +273,14 @@ impl<'h> World<'h> {
         Some(action)
     }
 
+    /// Advances the simulated clocks.
     pub fn wait(&mut self, duration: Duration) {
         self.now.instant += duration;
         self.now.wall =
             Timestamp::from_micros(self.now.wall.as_micros() + duration.as_micros() as i64);
     }
 
+    /// Adds `entry` to the hash in [`Summary::trace`], and prints it in a verbose run.
     pub fn trace(&mut self, entry: impl Hash + Debug) {
         entry.hash(&mut self.trace);
         if self.prints_trace {
