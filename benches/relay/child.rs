@@ -1,5 +1,7 @@
-//! Clients that are measured beside the relay, or measure it, in processes of their own: so each one's
-//! CPU is told apart. This program runs itself with one of their names.
+//! Runs the benchmarks' producers and consumers in child processes, so that the CPU time of each is measured separately.
+//!
+//! A child is this executable, started with a subcommand. It reads instructions from standard input, and prints its
+//! result as JSON when it exits.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -9,13 +11,13 @@ use serde_json::{Value, json};
 use crate::usage::Usage;
 use crate::{bare_kafka, bare_rabbitmq, compare, consumer, receiver, usual_loop};
 
-/// A client that is at work.
+/// The parent's handle to a running child.
 pub(crate) struct Client(Child);
 
 impl Client {
-    pub(crate) fn start(name: &str, arguments: &[&str]) -> Self {
+    pub(crate) fn start(subcommand: &str, arguments: &[&str]) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.arg(name).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.arg(subcommand).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
         Self(command.spawn().unwrap())
     }
 
@@ -28,27 +30,32 @@ impl Client {
         self.0.wait().unwrap();
     }
 
-    /// Sends it a line.
+    /// Makes a consumer begin a new phase, which is a period for which it reports separate latency statistics.
+    pub(crate) fn begin_phase(&mut self) {
+        self.say("begin");
+    }
+
+    /// Writes `line` to the child's standard input.
     pub(crate) fn say(&mut self, line: &str) {
         writeln!(self.0.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    /// What it has found out, once it is at its end.
+    /// Closes the child's standard input, waits until it exits successfully, and returns its result.
     pub(crate) async fn finish(mut self) -> Value {
         drop(self.0.stdin.take());
         let read = tokio::task::spawn_blocking(move || {
-            let mut found = String::new();
-            self.0.stdout.take().unwrap().read_to_string(&mut found).unwrap();
+            let mut output = String::new();
+            self.0.stdout.take().unwrap().read_to_string(&mut output).unwrap();
             assert!(self.0.wait().unwrap().success());
-            found
+            output
         });
         serde_json::from_str(&read.await.unwrap()).unwrap()
     }
 }
 
-/// Runs the client of this name; `None` where there is none.
-pub(crate) fn run(name: &str, arguments: &[String]) -> Option<()> {
-    let found = match name {
+/// Runs `subcommand` in this process, which is the child, and prints its result. Returns `None` if it is unknown.
+pub(crate) fn run(subcommand: &str, arguments: &[String]) -> Option<()> {
+    let result = match subcommand {
         "consume" => consumer::run(arguments),
         "produce" => bare_kafka::run(arguments),
         "feed" => compare::producer::run(arguments),
@@ -57,11 +64,12 @@ pub(crate) fn run(name: &str, arguments: &[String]) -> Option<()> {
         "loop" => usual_loop::run(arguments),
         _ => return None,
     };
-    println!("{found}");
+    println!("{result}");
     Some(())
 }
 
-/// What a client has published in `seconds`, and used for it since `before`.
+/// Builds the result of a producer that has sent `count` events and run for `seconds`. It has this process's CPU
+/// microseconds and context switches per event, since the sample `before`.
 pub(crate) fn published(count: u64, seconds: f64, before: &Usage) -> Value {
     let used = Usage::of(std::process::id()).since(before);
     let cpu = used.cpu * 1e6 / count as f64;

@@ -1,7 +1,8 @@
-//! `make compare`: pgoutbox, Debezium, `pg_recvlogical` and a polling loop, in turn on the same servers.
+//! Runs `make compare`, which measures several *contenders* one after another on the same servers: pgoutbox, Debezium,
+//! `pg_recvlogical` and a polling loop. It writes the results as Markdown tables and as a chart.
 //!
-//! `BENCH_ONLY` selects scenarios, as in `compare/steady`, and `BENCH_CONTENDERS` contenders, as in `pgoutbox,tuned`.
-//! PostgreSQL runs in its own network namespace, unless `BENCH_LOOPBACK` is set or that fails.
+//! `BENCH_ONLY` selects scenarios, as in `compare/steady`. `BENCH_CONTENDERS` selects contenders, as in `pgoutbox,tuned`.
+//! PostgreSQL runs in its own network namespace, unless `BENCH_LOOPBACK` is set or the namespace cannot be created.
 
 #[path = "compare/contender.rs"]
 mod contender;
@@ -11,6 +12,7 @@ mod debezium;
 pub(crate) mod producer;
 #[path = "compare/link.rs"]
 pub(crate) mod link;
+// This module starts the servers that all contenders share.
 #[path = "compare/stage.rs"]
 mod stage;
 #[path = "compare/backlog.rs"]
@@ -33,14 +35,15 @@ use self::stage::Stage;
 use crate::report::Report;
 
 pub(crate) async fn all(report: &mut Report) {
-    let stage = Stage::start().await;
+    let fixture = Stage::start().await;
     let mut results = Results::default();
-    backlog::all(&stage, report, &mut results).await;
-    crash::all(&stage, report, &mut results).await;
-    bulk::all(&stage, report, &mut results).await;
-    // Last, because it leaves three more brokers running.
-    steady::all(&stage, report, &mut results).await;
-    let tables = format!("{}\n{}", stage.describe(), results.tables());
+    backlog::all(&fixture, report, &mut results).await;
+    crash::all(&fixture, report, &mut results).await;
+    bulk::all(&fixture, report, &mut results).await;
+    // These scenarios run last, because they leave three more brokers running.
+    steady::all(&fixture, report, &mut results).await;
+
+    let tables = format!("{}\n{}", fixture.describe(), results.tables());
     println!("{tables}");
     results.report(report);
     fs::write("target/compare.md", tables).unwrap();

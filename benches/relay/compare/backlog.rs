@@ -1,8 +1,7 @@
-//! Draining a backlog, timed from the first tenth to the last record in Kafka, so that no startup counts.
+//! Measures how fast each *contender*, a program in `make compare`, delivers a backlog of committed rows. The time runs
+//! from the first tenth of the records to the last, so that startup does not count.
 
 use std::time::Duration;
-
-use futures_util::future::OptionFuture;
 
 use super::contender::{Contender, Running};
 use super::producer;
@@ -14,23 +13,30 @@ use crate::report::Report;
 use crate::run::{new_slot, reached};
 use crate::usage::{self, Meter};
 
-/// 4,000 hexadecimal digits, which PostgreSQL stores out of line.
+/// The SQL for a payload of 4,000 hexadecimal digits, which vary with the row number `n`. PostgreSQL stores it out of line.
 const LARGE_PAYLOAD: &str = "jsonb_build_object('n', n, 'text', substr(
     (SELECT string_agg(md5(g::text), '') FROM generate_series(1, 1000) AS g), 1 + n * 7919 % 28000, 4000))";
 
 struct Scenario {
     name: &'static str,
     title: &'static str,
-    /// Rows per transaction.
     size: u32,
     is_large: bool,
     broker: Broker,
-    /// The round trip that a proxy adds to the database.
+    /// The round-trip time that a proxy adds to the database connection, or `None` for a direct connection.
     latency: Option<Duration>,
 }
 
-const fn scenario(name: &'static str, title: &'static str, size: u32) -> Scenario {
-    Scenario { name, title, size, is_large: false, broker: LOCAL, latency: None }
+/// Returns a scenario with ordinary payloads and no added latency.
+const fn scenario(name: &'static str, title: &'static str, rows_per_transaction: u32) -> Scenario {
+    Scenario {
+        name,
+        title,
+        size: rows_per_transaction,
+        is_large: false,
+        broker: LOCAL,
+        latency: None,
+    }
 }
 
 const SCENARIOS: [Scenario; 8] = [
@@ -53,136 +59,178 @@ const SCENARIOS: [Scenario; 8] = [
     },
 ];
 
-/// A JVM is warm once two runs in a row are less than this much faster than its best one.
+/// A warm-up run is stable if its rate is below the best earlier rate times this factor.
 const STABLE: f64 = 1.05;
 
-pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
+pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
     let mut is_warm = false;
     for scenario in SCENARIOS.iter().filter(|it| report.wants(&format!("compare/{}", it.name))) {
-        let workload = scenario.write(stage).await;
-        if !std::mem::replace(&mut is_warm, true) {
+        let workload = scenario.write(fixture).await;
+        if !is_warm {
+            is_warm = true;
             for contender in Contender::chosen()
                 .filter(|it| matches!(it, Contender::Pgoutbox | Contender::Debezium(_)))
             {
-                scenario.warm_up(stage, &workload, contender).await;
+                scenario.warm_up(fixture, &workload, contender).await;
             }
         }
-        for round in 0..stage.bench.runs {
+
+        for round in 0..fixture.bench.runs {
             for contender in Contender::in_round(round).filter(|it| scenario.includes(*it)) {
-                let figures = scenario.run(stage, &workload, contender).await;
-                results.add((scenario.name, scenario.title), contender, figures);
+                let measurements = scenario.run(fixture, &workload, contender).await;
+                results.add((scenario.name, scenario.title), contender, measurements);
             }
         }
     }
 }
 
 impl Scenario {
+    /// Returns whether `contender` takes part in this scenario.
     fn includes(&self, contender: Contender) -> bool {
         match contender {
             Contender::Pgoutbox | Contender::Old => true,
-            _ => {
-                contender != Contender::Streaming
-                    && self.latency.is_none()
-                    && (contender.publishes() || self.broker.link.is_none())
-            }
+            // This variant of pgoutbox differs only in large transactions.
+            Contender::Streaming => false,
+            // Only pgoutbox is measured with a distant database.
+            _ if self.latency.is_some() => false,
+            // A distant broker makes no difference to a contender that sends nothing.
+            _ => contender.publishes() || self.broker.link.is_none(),
         }
     }
 
-    /// Repeats until the JVMs of the broker and the worker have stopped getting faster.
-    async fn warm_up(&self, stage: &Stage, workload: &Workload, contender: Contender) {
+    /// Repeats the scenario until two consecutive runs are stable, so that the JVMs of Kafka and Kafka Connect are warm.
+    async fn warm_up(&self, fixture: &Stage, workload: &Workload, contender: Contender) {
         let mut best = 0.0_f64;
         let mut stable_runs = 0;
         while stable_runs < 2 {
-            let rate = self.run(stage, workload, contender).await[0].2.unwrap();
-            println!("# warm-up {}: rate {rate:.1}", contender.names().0);
+            let measurements = self.run(fixture, workload, contender).await;
+            let (_name, _title, rate) = measurements[0];
+            let rate = rate.unwrap();
+            println!("# warm-up {}: rate {rate:.1}", contender.name());
             stable_runs = if rate < best * STABLE { stable_runs + 1 } else { 0 };
             best = best.max(rate);
         }
     }
 
-    fn rows(&self, stage: &Stage) -> u64 {
-        // The producer pool grows for about as long as the usual backlog lasts.
+    fn rows(&self, fixture: &Stage) -> u64 {
+        // Many partitions get twice the backlog, because pgoutbox's producer pool takes about one ordinary backlog to grow.
         let factor = if self.broker.partitions > LOCAL.partitions { 2 } else { 1 };
-        stage.bench.rows * factor / if self.is_large { 5 } else { 1 }
+        // Large payloads get a fifth of the rows.
+        let divisor = if self.is_large { 5 } else { 1 };
+        fixture.bench.rows * factor / divisor
     }
 
-    async fn fill(&self, stage: &Stage, table: &str, rows: u64) {
+    async fn fill(&self, fixture: &Stage, table: &str, rows: u64) {
         let payload = if self.is_large { LARGE_PAYLOAD } else { PAYLOAD };
-        let sql = stage.bench.database.sql();
+        let sql = fixture.bench.database.sql();
         sql.run(&insert_with(table, rows, self.size, payload)).await;
         // Otherwise the flush of these rows would compete with the first contender.
         sql.run("CHECKPOINT").await;
     }
 
-    async fn write(&self, stage: &Stage) -> Workload {
-        let sql = stage.bench.database.sql();
+    /// Creates a table, a publication and a slot with one name, and then writes the backlog.
+    async fn write(&self, fixture: &Stage) -> Workload {
+        let sql = fixture.bench.database.sql();
         let table = new_slot();
         sql.run(&create_table(&table)).await;
         create_slot(sql, &table, &table).await;
-        self.fill(stage, &table, self.rows(stage)).await;
+        self.fill(fixture, &table, self.rows(fixture)).await;
         let end = sql.value("SELECT pg_current_wal_insert_lsn()").await.unwrap();
         Workload { size: self.size, publication: table.clone(), slot: table.clone(), table, end }
     }
 
-    async fn run(&self, stage: &Stage, workload: &Workload, contender: Contender) -> Figures {
+    /// Lets `contender` deliver the backlog once, from a copy of the workload's slot.
+    async fn run(&self, fixture: &Stage, workload: &Workload, contender: Contender) -> Figures {
         let mut table = workload.table.clone();
-        let mut rows = self.rows(stage);
+        let mut rows = self.rows(fixture);
         if contender == Contender::Recvlogical {
-            let run = drain::receive(&stage.bench, workload, Socket::Tcp).await;
-            let seconds = stage.bench.rows as f64 / run.rows_a_second;
-            return figures(rows, seconds, [Some(run.cpu[0]), Some(run.cpu[1]), None], None);
+            let run = drain::receive(&fixture.bench, workload, Socket::Tcp).await;
+            // That rate assumes the default number of rows, so convert it back to a duration.
+            let seconds = fixture.bench.rows as f64 / run.rows_a_second;
+            let cpu = CpuSeconds {
+                contender: run.reader_cpu_seconds,
+                server: Some(run.server_cpu_seconds),
+                broker: None,
+            };
+            let peak_bytes = None;
+            return figures(rows, seconds, cpu, peak_bytes);
         }
-        // The loop consumes its table, and is too slow for all rows.
+
+        // The polling loop marks its rows, so it needs a new table. It is slow, and gets a fiftieth of the rows, in whole thousands.
         if contender == Contender::Loop {
             table = new_slot();
             rows = (rows / 50_000).max(1) * 1000;
-            stage.create_polled(&table).await;
-            self.fill(stage, &table, rows).await;
+            fixture.create_polled(&table).await;
+            self.fill(fixture, &table, rows).await;
         }
-        let mut job = stage.job(&table, &workload.slot, self.broker, true).await;
-        contender.prepare(stage, &job);
-        let _proxy =
-            OptionFuture::from(self.latency.map(|it| stage.delay_database(&mut job, it))).await;
-        let server = Meter::start(contender.server_processes(stage));
+
+        let is_backlog = true;
+        let mut job = fixture.job(&table, &workload.slot, self.broker, is_backlog).await;
+        contender.prepare(fixture, &job);
+        let _proxy = match self.latency {
+            Some(round_trip) => Some(fixture.delay_database(&mut job, round_trip).await),
+            None => None,
+        };
+
+        let server = Meter::start(contender.server_processes(fixture));
         let broker = Meter::start("kafka.Kafka".to_owned());
-        let before = match contender {
-            Contender::Debezium(tuning) => usage::restart_count(stage.worker(tuning).pid()),
+        // A Kafka Connect worker serves many runs, while every other contender starts a new process.
+        let earlier_cpu_seconds = match contender {
+            Contender::Debezium(tuning) => usage::restart_count(fixture.worker(tuning).pid()),
             _ => 0.0,
         };
-        let mut running = contender.start(stage, &job).await;
+        let mut running = contender.start(fixture, &job).await;
         if let (Contender::Producers(_), Running::Client(client)) = (contender, &mut running) {
-            producer::request(client, rows, if self.is_large { 4000 } else { 400 }, 1, u64::MAX);
+            // This contender generates its events instead of reading the table.
+            let payload_bytes = if self.is_large { 4000 } else { 400 };
+            let events_per_burst = 1;
+            let unlimited_rate = u64::MAX;
+            producer::request(client, rows, payload_bytes, events_per_burst, unlimited_rate);
         }
-        let progress = async |count: u64| match &running {
+
+        // This waits for `count` deliveries, and returns the time and the actual count.
+        let wait_for_deliveries = async |count: u64| match &running {
             Running::Relay(relay) if !contender.publishes() => {
                 (reached(relay, "pgoutbox_events_delivered_total", count as f64).await, count)
             }
-            _ => (stage.reached(&job, count).await, stage.records(&job)),
+            _ => (fixture.reached(&job, count).await, fixture.records(&job)),
         };
-        let (begun, first) = progress(rows / 10).await;
-        let (ended, _) = progress(rows).await;
-        let relay = usage::cpu_seconds(running.pid()).unwrap() - before;
-        let peak = usage::peak_memory(running.pid());
+        let (started_at, untimed_rows) = wait_for_deliveries(rows / 10).await;
+        let (ended_at, _) = wait_for_deliveries(rows).await;
+
+        let contender_cpu_seconds =
+            usage::cpu_seconds(running.pid()).unwrap() - earlier_cpu_seconds;
+        let peak_bytes = usage::peak_memory(running.pid());
         let server = server.finish();
         let broker = broker.finish();
         running.stop().await;
-        stage.finish(job).await;
-        let cpu = [
-            Some(relay),
-            contender.reads().then_some(server),
-            contender.publishes().then_some(broker),
-        ];
-        figures(
-            rows,
-            (ended - begun).as_secs_f64() * rows as f64 / (rows - first) as f64,
-            cpu,
-            Some(peak),
-        )
+        fixture.finish(job).await;
+
+        let cpu = CpuSeconds {
+            contender: contender_cpu_seconds,
+            server: contender.reads().then_some(server),
+            broker: contender.publishes().then_some(broker),
+        };
+        // Extrapolate the timed part to the whole backlog.
+        let seconds =
+            (ended_at - started_at).as_secs_f64() * rows as f64 / (rows - untimed_rows) as f64;
+        figures(rows, seconds, cpu, Some(peak_bytes))
     }
 }
 
-fn figures(rows: u64, seconds: f64, cpu: [Option<f64>; 3], peak_bytes: Option<f64>) -> Figures {
-    let [relay, server, broker] = cpu.map(|it| it.map(|seconds| seconds * 1e6 / rows as f64));
+/// The CPU time of one run. PostgreSQL's and the broker's are `None` if the contender does not use them.
+struct CpuSeconds {
+    contender: f64,
+    server: Option<f64>,
+    broker: Option<f64>,
+}
+
+/// Returns the name, column title and value of each measurement of a run. The rate comes first.
+fn figures(rows: u64, seconds: f64, cpu: CpuSeconds, peak_bytes: Option<f64>) -> Figures {
+    let micros_per_event = |cpu_seconds: f64| cpu_seconds * 1e6 / rows as f64;
+    let relay = Some(micros_per_event(cpu.contender));
+    let server = cpu.server.map(micros_per_event);
+    let broker = cpu.broker.map(micros_per_event);
     vec![
         ("rate", "k rows/s", Some(rows as f64 / seconds / 1000.0)),
         ("relay", "Relay, µs per event", relay),

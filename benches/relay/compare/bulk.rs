@@ -1,4 +1,5 @@
-//! One large transaction beside 50 events/s. Each takes about a minute, so there is one round.
+//! Measures how much one large transaction delays live events, for each *contender*, a program in `make compare`. A run
+//! takes about a minute, so it is not repeated.
 
 use std::cell::Cell;
 
@@ -14,46 +15,57 @@ use crate::steady::{last_phase, number, write};
 use crate::usage::{self, Meter};
 
 const MIB: f64 = (1 << 20) as f64;
+const LIVE_EVENTS_PER_SECOND: u64 = 50;
+const LIVE_EVENTS_PER_TRANSACTION: u64 = 1;
 
-pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
+pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
     let rows = variable("BENCH_BULK_ROWS", 5_000_000);
-    // With the number of unrelated rows, and of the events that follow them.
-    for (name, title, size) in [
+    // The transaction first updates unrelated rows, and then inserts events.
+    for (name, title, (unrelated_rows, events)) in [
         ("bulk/unrelated", "Bulk job", (rows, 0)),
         ("bulk/last", "Bulk job that ends with an event", (rows, 1)),
         ("bulk/events", "Large transaction of events", (0, rows / 5)),
     ] {
-        let takes_part = |it: &Contender| {
-            matches!(it, Contender::Pgoutbox | Contender::Streaming)
-                || size.1 == 0 && *it == Contender::Debezium(Tuning::Tuned)
+        if !report.wants(&format!("compare/{name}")) {
+            continue;
+        }
+        let takes_part = |contender: &Contender| match contender {
+            Contender::Pgoutbox | Contender::Streaming => true,
+            Contender::Debezium(Tuning::Tuned) => events == 0,
+            _ => false,
         };
-        for contender in Contender::chosen()
-            .filter(takes_part)
-            .filter(|_| report.wants(&format!("compare/{name}")))
-        {
-            results.add((name, title), contender, run(stage, contender, size).await);
+        for contender in Contender::chosen().filter(takes_part) {
+            let measurements = run(fixture, contender, unrelated_rows, events).await;
+            results.add((name, title), contender, measurements);
         }
     }
 }
 
-async fn run(stage: &Stage, contender: Contender, (rows, events): (u64, u64)) -> Figures {
-    let bench = &stage.bench;
-    let sql = stage.bench.database.connect().await;
-    sql.run(&format!("CREATE TABLE other AS SELECT n, repeat(md5(n::text), 4) AS text FROM generate_series(1, {rows}) AS n")).await;
-    let job = job(stage, contender, LOCAL).await;
+/// Commits the large transaction during live traffic. Returns the name, column title and value of each measurement.
+async fn run(fixture: &Stage, contender: Contender, unrelated_rows: u64, events: u64) -> Figures {
+    let bench = &fixture.bench;
+    let sql = fixture.bench.database.connect().await;
+    sql.run(&format!("CREATE TABLE other AS SELECT n, repeat(md5(n::text), 4) AS text FROM generate_series(1, {unrelated_rows}) AS n")).await;
+    let job = job(fixture, contender, LOCAL).await;
     let mut consumer = Client::start(
         "consume",
         &[job.topics.brokers(), &job.topic(), &job.partitions.to_string(), "beginning"],
     );
-    let running = contender.start(stage, &job).await;
+    let running = contender.start(fixture, &job).await;
+
+    // Warm up the contender.
+    let write_for_seconds = |seconds| {
+        write(bench, &job.table, LIVE_EVENTS_PER_SECOND, LIVE_EVENTS_PER_TRANSACTION, seconds)
+    };
     let mut written = 0;
     for _ in 0..2 {
-        written += write(bench, &job.table, 50, 1, 1).await;
-        stage.reached(&job, written).await;
+        written += write_for_seconds(1).await;
+        fixture.reached(&job, written).await;
     }
-    consumer.say("begin");
+
+    consumer.begin_phase();
     usage::restart_count(running.pid());
-    let walsender = Meter::start(contender.server_processes(stage));
+    let walsender = Meter::start(contender.server_processes(fixture));
     let has_committed = Cell::new(false);
     let bulk = async {
         sql.run(&format!(
@@ -64,13 +76,18 @@ async fn run(stage: &Stage, contender: Contender, (rows, events): (u64, u64)) ->
         has_committed.set(true);
     };
     let live = async {
-        let mut is_last = false;
-        while !std::mem::replace(&mut is_last, has_committed.get()) {
-            written += write(bench, &job.table, 50, 1, 2).await;
+        // The last period of live traffic begins after the commit.
+        loop {
+            let is_last = has_committed.get();
+            written += write_for_seconds(2).await;
+            if is_last {
+                break;
+            }
         }
     };
     tokio::join!(bulk, live);
-    stage.reached(&job, written + events).await;
+    fixture.reached(&job, written + events).await;
+
     let walsender = walsender.finish();
     let memory = usage::peak_memory(running.pid());
     let spilled = format!(
@@ -78,11 +95,13 @@ async fn run(stage: &Stage, contender: Contender, (rows, events): (u64, u64)) ->
         job.slot
     );
     let spilled: f64 = sql.value(&spilled).await.unwrap().parse().unwrap();
-    let delay = number(&last_phase(&consumer.finish().await), "most") / 1000.0;
+    let max_latency_ms = number(&last_phase(&consumer.finish().await), "most");
+    let delay = max_latency_ms / 1000.0;
+
     running.stop().await;
-    assert_eq!(stage.records(&job), written + events, "duplicates of {contender:?}");
+    assert_eq!(fixture.records(&job), written + events, "duplicates of {contender:?}");
     sql.run(&format!("DROP TABLE other, {}", job.table)).await;
-    stage.finish(job).await;
+    fixture.finish(job).await;
     sql.run("CHECKPOINT").await;
     vec![
         ("delay", "Worst delay, s", Some(delay)),

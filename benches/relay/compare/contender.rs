@@ -1,4 +1,5 @@
-//! The programs that are compared, each started on a [`Job`].
+//! Defines the *contenders*, which are the programs that `make compare` measures, and starts and stops them for its
+//! scenarios. A [`Job`] names the table, slot and topics of one run.
 
 use serde_json::json;
 
@@ -21,16 +22,17 @@ pub(super) enum Contender {
     /// The build that `BENCH_OLD` names.
     Old,
     Debezium(Tuning),
-    /// The usual polling loop.
+    /// A typical handwritten loop that selects, sends and marks rows.
     Loop,
-    /// pgoutbox with the `null` sink: the limit that the walsender sets.
+    /// pgoutbox with the `null` sink, which shows how much the walsender can deliver.
     NoBroker,
+    /// `pg_recvlogical`, which discards what it reads.
     Recvlogical,
-    /// librdkafka with generated events: the limit that the client sets.
+    /// This many librdkafka producers that generate their events, which shows how much the Kafka client can deliver.
     Producers(usize),
 }
 
-/// Each with its name for `BENCH_CONTENDERS` and its title.
+/// Every contender, with its name for `BENCH_CONTENDERS` and its title in tables and charts.
 const ALL: [(Contender, &str, &str); 12] = [
     (Contender::Pgoutbox, "pgoutbox", "pgoutbox"),
     (Contender::OneProducer, "single", "pgoutbox, `max_producers: 1`"),
@@ -46,24 +48,29 @@ const ALL: [(Contender, &str, &str); 12] = [
     (Contender::Recvlogical, "pg_recvlogical", "`pg_recvlogical`"),
 ];
 
-/// A contender at work.
+/// A contender that has been started.
 pub(super) enum Running<'a> {
     Relay(Relay),
+    /// A shared Kafka Connect worker, and the name of this run's connector in it.
     Connector(&'a Debezium, String),
+    /// The polling loop or the bare producers.
     Client(Client),
 }
 
 impl Contender {
+    /// Returns the contenders that `BENCH_CONTENDERS` names, by default all. The old build also needs `BENCH_OLD`.
     pub(super) fn chosen() -> impl Iterator<Item = Self> {
         let names = std::env::var("BENCH_CONTENDERS").ok();
         let chosen = ALL.into_iter().filter(move |(contender, name, _)| {
-            let is_named = names.as_ref().is_none_or(|it| it.split(',').any(|it| it == *name));
+            let is_named =
+                names.as_ref().is_none_or(|list| list.split(',').any(|listed| listed == *name));
             is_named && (*contender != Self::Old || old_build().is_some())
         });
         chosen.map(|(contender, ..)| contender)
     }
 
-    /// Each round starts with another contender, because a run's cost depends on its position.
+    /// Returns the selected contenders in their order for repetition number `round`. Each round starts with another one,
+    /// because a run's cost depends on its position.
     pub(super) fn in_round(round: usize) -> impl Iterator<Item = Self> {
         let mut order: Vec<_> = Self::chosen().collect();
         let first = round % order.len();
@@ -75,7 +82,7 @@ impl Contender {
         !matches!(self, Self::NoBroker | Self::Recvlogical)
     }
 
-    /// Whether it runs under live traffic too, and not only on backlogs.
+    /// Returns whether the contender takes part in the scenarios with a constant rate, and in those with a crash.
     pub(super) fn runs_live(self) -> bool {
         self.publishes() && !matches!(self, Self::SmallWindow | Self::Streaming)
     }
@@ -84,22 +91,32 @@ impl Contender {
         !matches!(self, Self::Producers(_))
     }
 
-    /// Its name and its title.
-    pub(super) fn names(self) -> (&'static str, &'static str) {
+    pub(super) fn name(self) -> &'static str {
+        let (name, _) = self.names();
+        name
+    }
+
+    pub(super) fn title(self) -> &'static str {
+        let (_, title) = self.names();
+        title
+    }
+
+    fn names(self) -> (&'static str, &'static str) {
         ALL.iter().find(|(it, ..)| *it == self).map(|(_, name, title)| (*name, *title)).unwrap()
     }
 
-    /// Part of the command line of the PostgreSQL processes that serve it.
-    pub(super) fn server_processes(self, stage: &Stage) -> String {
-        let role = stage.bench.database.name();
+    /// Returns a substring of the command lines of the PostgreSQL processes that serve this contender.
+    pub(super) fn server_processes(self, fixture: &Stage) -> String {
+        // A backend's title has its role and its database, and the relay's role is named after the database.
+        let role = fixture.bench.database.name();
         match self {
             Self::Loop => format!("postgres: {role} {role}"),
             _ => format!("postgres: walsender postgres {role}"),
         }
     }
 
-    /// Does what an operator does once, before the first start.
-    pub(super) fn prepare(self, stage: &Stage, job: &Job) {
+    /// Runs `pgoutbox init` if the contender is a variant of pgoutbox. The others need no preparation.
+    pub(super) fn prepare(self, fixture: &Stage, job: &Job) {
         if matches!(
             self,
             Self::Pgoutbox
@@ -109,21 +126,22 @@ impl Contender {
                 | Self::Old
                 | Self::NoBroker
         ) {
-            let arguments = ["--url", &stage.bench.database.admin_url(), "--existing", "skip"];
-            let output = Relay::command(&self.settings(stage, job), "init", &arguments);
+            let arguments = ["--url", &fixture.bench.database.admin_url(), "--existing", "skip"];
+            let output = Relay::command(&self.settings(fixture, job), "init", &arguments);
             assert!(output.status.success(), "{output:?}");
         }
     }
 
-    pub(super) async fn start<'a>(self, stage: &'a Stage, job: &Job) -> Running<'a> {
+    /// Starts the contender on `job`. Panics for `pg_recvlogical`, which the backlog scenarios run to completion themselves.
+    pub(super) async fn start<'a>(self, fixture: &'a Stage, job: &Job) -> Running<'a> {
         match self {
             Self::Debezium(tuning) => {
-                let worker = stage.worker(tuning);
-                worker.create(&tuning.connector(&stage.bench, job)).await;
+                let worker = fixture.worker(tuning);
+                worker.create(&tuning.connector(&fixture.bench, job)).await;
                 Running::Connector(worker, job.slot.clone())
             }
             Self::Loop => {
-                let url = stage.bench.database.relay_url();
+                let url = fixture.bench.database.relay_url();
                 Running::Client(Client::start(
                     "loop",
                     &[&url, &job.brokers, &job.topic(), &job.table],
@@ -131,19 +149,19 @@ impl Contender {
             }
             Self::Producers(count) => Running::Client(producer::start(job, count)),
             Self::Recvlogical => unreachable!("it runs to its end by itself"),
-            _ => Running::Relay(Relay::start(&self.settings(stage, job))),
+            _ => Running::Relay(Relay::start(&self.settings(fixture, job))),
         }
     }
 
-    /// The defaults, with the same headers as Debezium's.
-    fn settings(self, stage: &Stage, job: &Job) -> Settings {
+    /// Returns the settings of this variant of pgoutbox. Its records have the same headers as Debezium's.
+    fn settings(self, fixture: &Stage, job: &Job) -> Settings {
         let sink = match self {
             Self::NoBroker => json!({"null": {}}),
             Self::OneProducer => json!({"kafka": {"brokers": job.brokers, "max_producers": 1}}),
             _ => json!({"kafka": {"brokers": job.brokers}}),
         };
-        let mut settings = Settings::new(&stage.bench.database, &job.topics)
-            .with("source.postgres.url", stage.database_url(job))
+        let mut settings = Settings::new(&fixture.bench.database, &job.topics)
+            .with("source.postgres.url", fixture.database_url(job))
             .with("source.postgres.slot", job.slot.as_str())
             .with("source.postgres.publication", job.table.as_str())
             .with("source.postgres.tables", json!([format!("public.{}", job.table)]))
@@ -169,15 +187,16 @@ impl Running<'_> {
         }
     }
 
+    /// Stops the contender. For pgoutbox, it also prints what the log says about the producer pool.
     pub(super) async fn stop(self) {
         match self {
             Self::Relay(mut relay) => {
                 relay.terminate().await;
-                relay
-                    .whole_log()
-                    .lines()
-                    .filter(|it| it.contains("producer pool"))
-                    .for_each(|it| println!("#   {it}"));
+                for line in relay.whole_log().lines() {
+                    if line.contains("producer pool") {
+                        println!("#   {line}");
+                    }
+                }
             }
             Self::Connector(worker, name) => worker.delete(&name).await,
             Self::Client(client) => drop(client.finish().await),

@@ -1,4 +1,5 @@
-//! The time from a process's start to its first event, and the duplicates after `kill -9`.
+//! Measures the time from a process's start to its first delivery, and the duplicates after `kill -9`, for each
+//! *contender*, a program in `make compare`. A [`Job`] names the table, slot and topic of one run.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -16,40 +17,50 @@ use crate::load::PAYLOAD;
 use crate::report::Report;
 use crate::steady::write_by;
 
-/// The load lasts this long, and the kill comes just before its end.
+/// How long events are written in the scenario with one crash. The kill comes just before the end.
 const SECONDS: u64 = 7;
 const KILL_AFTER: Duration = Duration::from_millis(6500);
 
-/// A contender in a process of its own.
+/// A contender in a process that can be killed. Debezium gets its own Kafka Connect worker instead of the shared one.
 enum Process<'a> {
     Worker(Box<Debezium>),
     Other(Running<'a>),
 }
 
-pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
-    for _ in (0..stage.bench.runs).filter(|_| report.wants("compare/crash")) {
-        for contender in Contender::chosen().filter(|it| it.runs_live() && it.reads()) {
-            let job = job(stage, contender, LOCAL).await;
-            results.add(
-                ("crash", "Start and `kill -9`"),
-                contender,
-                run(stage, contender, &job).await,
-            );
-            stage.finish(job).await;
+pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
+    if report.wants("compare/crash") {
+        for _ in 0..fixture.bench.runs {
+            for contender in Contender::chosen().filter(|it| it.runs_live() && it.reads()) {
+                let job = job(fixture, contender, LOCAL).await;
+                results.add(
+                    ("crash", "Start and `kill -9`"),
+                    contender,
+                    run(fixture, contender, &job).await,
+                );
+                fixture.finish(job).await;
+            }
         }
     }
-    for round in (0..stage.bench.runs).filter(|_| report.wants("compare/kills")) {
-        for contender in Contender::in_round(round)
-            .filter(|it| matches!(it, Contender::Pgoutbox | Contender::Old))
-        {
-            let job = job(stage, contender, LOCAL).await;
-            results.add(("kills", "20 kills"), contender, crash_loop(stage, contender, &job).await);
-            stage.finish(job).await;
+
+    if report.wants("compare/kills") {
+        for round in 0..fixture.bench.runs {
+            for contender in Contender::in_round(round)
+                .filter(|it| matches!(it, Contender::Pgoutbox | Contender::Old))
+            {
+                let job = job(fixture, contender, LOCAL).await;
+                results.add(
+                    ("kills", "20 kills"),
+                    contender,
+                    crash_loop(fixture, contender, &job).await,
+                );
+                fixture.finish(job).await;
+            }
         }
     }
 }
 
-/// The polling loop sends no ID header, and concurrent writers can share a key and a timestamp, so the payload has the ID.
+/// Returns the SQL that inserts `rows` events, each with its ID in its payload. Nothing else would identify an event: the
+/// polling loop sends no ID header, and concurrent writers can share a key and a timestamp.
 fn insert(table: &str, rows: u64) -> String {
     format!(
         "INSERT INTO {table} SELECT id, 'bench', (random() * 10000)::int::text, 'Happened', {PAYLOAD} || jsonb_build_object('id', id)
@@ -57,41 +68,54 @@ fn insert(table: &str, rows: u64) -> String {
     )
 }
 
-/// Kills the relay 20 times, each 0.2 to 1.5 s after its start.
-async fn crash_loop(stage: &Stage, contender: Contender, job: &Job) -> Figures {
+/// Kills the relay 20 times under load, each 0.2 to 1.5 s after its start, and counts the duplicates.
+async fn crash_loop(fixture: &Stage, contender: Contender, job: &Job) -> Figures {
     let kills = async {
         for kill in 0..20 {
-            let Running::Relay(mut relay) = contender.start(stage, job).await else {
+            let Running::Relay(mut relay) = contender.start(fixture, job).await else {
                 unreachable!()
             };
-            tokio::time::sleep(Duration::from_millis(200 + kill * 7 % 20 * 1300 / 19)).await;
+            // Multiplying by 7 shuffles the 20 evenly spaced lifetimes.
+            let lifetime_rank = kill * 7 % 20;
+            let lifetime = Duration::from_millis(200 + lifetime_rank * 1300 / 19);
+            tokio::time::sleep(lifetime).await;
             relay.kill();
         }
     };
-    let (written, ()) =
-        tokio::join!(write_by(&stage.bench, 3000, 5, 18, |_| insert(&job.table, 5)), kills);
-    let running = contender.start(stage, job).await;
-    let duplicates = tokio::task::block_in_place(|| duplicates(stage, job, written));
+    let events_per_second = 3000;
+    let rows_per_transaction = 5;
+    let seconds = 18;
+    let load = write_by(&fixture.bench, events_per_second, rows_per_transaction, seconds, |_| {
+        insert(&job.table, rows_per_transaction)
+    });
+    let (written, ()) = tokio::join!(load, kills);
+
+    let running = contender.start(fixture, job).await;
+    let duplicates = tokio::task::block_in_place(|| duplicates(fixture, job, written));
     running.stop().await;
     vec![("duplicates", "Duplicates of 54,000 events", Some(duplicates as f64))]
 }
 
-async fn run(stage: &Stage, contender: Contender, job: &Job) -> Figures {
-    let bench = &stage.bench;
+/// Times the contender's start with one waiting event, kills it under load, restarts it, and counts the duplicates.
+async fn run(fixture: &Stage, contender: Contender, job: &Job) -> Figures {
+    let bench = &fixture.bench;
     let table = &job.table;
-    let first =
+    let insert_first_event =
         format!("INSERT INTO {table} VALUES (gen_random_uuid(), 'bench', '0', 'Happened', '0')");
-    bench.database.sql().run(&first).await;
-    let begun = Instant::now();
+    bench.database.sql().run(&insert_first_event).await;
+
+    let started_at = Instant::now();
     let start = async {
         match contender {
-            Contender::Debezium(it) => {
-                Process::Worker(it.worker(bench, &[&it.connector(bench, job)]).await.into())
+            Contender::Debezium(tuning) => {
+                let connector = tuning.connector(bench, job);
+                Process::Worker(tuning.worker(bench, &[&connector]).await.into())
             }
-            _ => Process::Other(contender.start(stage, job).await),
+            _ => Process::Other(contender.start(fixture, job).await),
         }
     };
-    let (mut process, delivered) = tokio::join!(start, stage.reached(job, 1));
+    let (mut process, first_delivery_at) = tokio::join!(start, fixture.reached(job, 1));
+
     let kill = async {
         tokio::time::sleep(KILL_AFTER).await;
         match &mut process {
@@ -101,37 +125,54 @@ async fn run(stage: &Stage, contender: Contender, job: &Job) -> Figures {
             Process::Other(Running::Connector(..)) => unreachable!("a shared worker"),
         }
     };
-    let (written, ()) = tokio::join!(write_by(bench, 1000, 1, SECONDS, |_| insert(table, 1)), kill);
+    let events_per_second = 1000;
+    let rows_per_transaction = 1;
+    let load = write_by(bench, events_per_second, rows_per_transaction, SECONDS, |_| {
+        insert(table, rows_per_transaction)
+    });
+    let (written, ()) = tokio::join!(load, kill);
+
     match &mut process {
         Process::Worker(worker) => worker.restart().await,
-        Process::Other(running) => *running = contender.start(stage, job).await,
+        Process::Other(running) => *running = contender.start(fixture, job).await,
     }
-    let duplicates = tokio::task::block_in_place(|| duplicates(stage, job, written + 1));
+    // The topic also has the event that timed the start.
+    let duplicates = tokio::task::block_in_place(|| duplicates(fixture, job, written + 1));
     if let Process::Other(running) = process {
         running.stop().await;
     }
     vec![
-        ("first", "Time to the first event, ms", Some((delivered - begun).as_secs_f64() * 1000.0)),
+        (
+            "first",
+            "Time to the first event, ms",
+            Some((first_delivery_at - started_at).as_secs_f64() * 1000.0),
+        ),
         ("duplicates", "Duplicates of 6,500 events", Some(duplicates as f64)),
     ]
 }
 
-/// Reads until the topic has all events, which it must. Payloads are unique.
-fn duplicates(stage: &Stage, job: &Job, events: u64) -> u64 {
+/// Reads the job's topic until it has seen `events` distinct payloads, and returns the number of surplus records.
+/// Panics if an event is lost.
+fn duplicates(fixture: &Stage, job: &Job, events: u64) -> u64 {
     let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", stage.bench.kafka.brokers()).set("group.id", "compare");
+    config.set("bootstrap.servers", fixture.bench.kafka.brokers()).set("group.id", "compare");
     let consumer: BaseConsumer = config.set("enable.auto.commit", "false").create().unwrap();
     let mut partitions = TopicPartitionList::new();
     for partition in 0..job.partitions {
         partitions.add_partition_offset(&job.topic(), partition, Offset::Beginning).unwrap();
     }
     consumer.assign(&partitions).unwrap();
+
     let mut seen = HashSet::new();
     while (seen.len() as u64) < events {
         let Some(record) = consumer.poll(Duration::from_secs(120)) else {
-            panic!("{} of {events} events arrived, in {} records", seen.len(), stage.records(job));
+            panic!(
+                "{} of {events} events arrived, in {} records",
+                seen.len(),
+                fixture.records(job)
+            );
         };
         seen.insert(record.unwrap().payload().unwrap().to_vec());
     }
-    stage.records(job) - events
+    fixture.records(job) - events
 }

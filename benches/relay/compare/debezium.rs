@@ -1,4 +1,5 @@
-//! Debezium's settings in the comparison.
+//! Configures Debezium's Kafka Connect worker and its connector for `make compare`. A [`Job`] names the table, slot and
+//! topics of one run.
 
 use serde_json::{Value, json};
 
@@ -6,6 +7,7 @@ use super::stage::Job;
 use crate::load::Bench;
 pub(super) use crate::support::KafkaConnect as Debezium;
 
+/// Whether Debezium runs with its default settings, or is tuned for throughput and latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tuning {
     Default,
@@ -13,18 +15,24 @@ pub(super) enum Tuning {
 }
 
 impl Tuning {
-    /// Starts a worker. The default JVM options are those of `connect-standalone.sh`.
+    /// Starts a Kafka Connect worker with these connectors. The default JVM options are those of `connect-standalone.sh`.
     pub(super) async fn worker(self, bench: &Bench, connectors: &[&Value]) -> Debezium {
-        let (java, flush_ms): (&[&str], _) = match self {
+        let (jvm_options, offset_flush_interval_ms): (&[&str], _) = match self {
             Self::Default => {
                 (&["-Xms256m", "-Xmx2g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"], 60_000)
             }
             Self::Tuned => (&["-Xmx2g", "-XX:+UseParallelGC"], 5000),
         };
-        Debezium::start_with(&bench.kafka.brokers(), connectors, java, flush_ms).await
+        Debezium::start_with(
+            &bench.kafka.brokers(),
+            connectors,
+            jvm_options,
+            offset_flush_interval_ms,
+        )
+        .await
     }
 
-    /// A connector that is named after the job's slot, and sends the same records as pgoutbox.
+    /// Returns the configuration of a connector that is named after the job's slot, and sends the same records as pgoutbox.
     pub(super) fn connector(self, bench: &Bench, job: &Job) -> Value {
         let database: tokio_postgres::Config = bench.database.admin_url().parse().unwrap();
         let mut connector = json!({

@@ -1,4 +1,5 @@
-//! A proxy in front of the broker that imitates distance and replication.
+//! Implements a TCP proxy that makes a local Kafka broker behave like a distant, replicated or slow one, for the
+//! benchmarks `compare/…` and `distant/…`. It delays requests and responses, and never reorders them.
 
 use std::time::Duration;
 
@@ -10,23 +11,26 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::delay::forward;
 
-/// The API key that follows a request's length.
+/// A Kafka request starts with its length, which the API key follows.
+const LENGTH_BYTES: usize = 4;
 const PRODUCE: [u8; 2] = [0, 0];
 
+/// The delays that the proxy adds to one connection.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Link {
     round_trip: Duration,
-    /// A broker serves one request of a connection at a time, and waits this long for the replicas of each.
+    /// How long each Produce request waits for the replicas. These waits add up, because a broker serves one request of a
+    /// connection at a time.
     replication: Duration,
     /// A broker that writes to object storage takes this long for each request, but serves them concurrently.
     concurrent_write: Duration,
 }
 
 impl Link {
-    pub(crate) const fn from_millis(round_trip: u64, replication: u64) -> Self {
+    pub(crate) const fn from_millis(round_trip_ms: u64, replication_ms: u64) -> Self {
         Self {
-            round_trip: Duration::from_millis(round_trip),
-            replication: Duration::from_millis(replication),
+            round_trip: Duration::from_millis(round_trip_ms),
+            replication: Duration::from_millis(replication_ms),
             concurrent_write: Duration::ZERO,
         }
     }
@@ -36,7 +40,7 @@ impl Link {
     }
 }
 
-/// Forwards `port` to `target`. The result sets the link of new connections.
+/// Starts forwarding the local `port` to the local port `target`. The returned sender sets the delays of new connections.
 pub(crate) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let (sender, current) = watch::channel(Link::default());
@@ -57,17 +61,21 @@ pub(crate) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
     sender
 }
 
+/// Forwards each whole request after its delay, until the connection closes. It keeps reading while earlier requests wait.
 async fn forward_requests(from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) {
     let (sender, mut waiting) = mpsc::unbounded_channel();
     let read = async move {
         let mut from = BufReader::new(from);
         let mut due = Instant::now();
         while let Ok(length) = from.read_u32().await {
-            let mut request = vec![0; 4 + length as usize];
-            request[..4].copy_from_slice(&length.to_be_bytes());
-            from.read_exact(&mut request[4..]).await.ok()?;
+            let mut request = vec![0; LENGTH_BYTES + length as usize];
+            request[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
+            from.read_exact(&mut request[LENGTH_BYTES..]).await.ok()?;
+
             let arrival = Instant::now() + link.round_trip / 2;
-            due = if request[4..6] == PRODUCE {
+            let api_key = &request[LENGTH_BYTES..LENGTH_BYTES + PRODUCE.len()];
+            // No request is due before the previous one.
+            due = if api_key == PRODUCE {
                 due.max(arrival + link.concurrent_write) + link.replication
             } else {
                 due.max(arrival)

@@ -1,4 +1,5 @@
-//! Bar charts of the medians, as one SVG image.
+//! Draws the medians of `make compare` as horizontal bar charts in one SVG image. A chart has a group of bars for each
+//! scenario, and a bar shows one [`Row`]: the results of one program in that scenario. All lengths are in pixels.
 
 use super::contender::Contender;
 use super::debezium::Tuning;
@@ -8,9 +9,17 @@ const WIDTH: f64 = 860.0;
 const LABELS: f64 = 400.0;
 const BAR: f64 = 400.0;
 const LINE: f64 = 17.0;
+const TOP_MARGIN: f64 = 8.0;
+const LEGEND_ENTRY_WIDTH: f64 = 70.0;
+/// The gaps between a bar and the program's name on its left, and the value on its right.
+const NAME_GAP: f64 = 6.0;
+const VALUE_GAP: f64 = 4.0;
+/// How far a bar extends above the baseline of its text.
+const BAR_ASCENT: f64 = 11.0;
+/// The colors of a stacked bar's segments, from left to right.
 const COLORS: [&str; 3] = ["#0969da", "#d4802a", "#8c959f"];
 
-/// Each with its title, the prefix of its scenarios, and the figures that are stacked.
+/// Each chart has a title, the name prefix of its scenarios, and the names of the measurements that a bar stacks.
 const CHARTS: [(&str, &str, &[&str]); 4] = [
     ("Worst delay beside a bulk job, in seconds", "bulk/unrelated", &["delay"]),
     ("Latency from commit to consumer, p99 in ms", "steady", &["p99"]),
@@ -20,30 +29,40 @@ const CHARTS: [(&str, &str, &[&str]); 4] = [
 
 pub(super) fn svg(results: &Results) -> String {
     let mut body = String::new();
-    let mut y = 8.0;
-    for (title, prefix, figures) in CHARTS {
-        let total = |row: &Row| figures.iter().filter_map(|it| row.median(it)).sum::<f64>();
-        let groups = || results.scenarios().filter(|rows| rows[0].scenario.0.starts_with(prefix));
-        let shown = |row: &&Row| {
+    let mut y = TOP_MARGIN;
+    for (title, prefix, measurements) in CHARTS {
+        let total = |row: &Row| measurements.iter().filter_map(|it| row.median(it)).sum::<f64>();
+        let groups =
+            || results.scenarios().filter(|rows| rows[0].scenario_name.starts_with(prefix));
+        let is_shown = |row: &&Row| {
             matches!(
                 row.contender,
                 Contender::Pgoutbox | Contender::Streaming | Contender::Debezium(Tuning::Tuned)
             )
         };
-        let scale = BAR / groups().flatten().filter(shown).map(total).fold(1.0, f64::max);
+        let largest_total = groups().flatten().filter(is_shown).map(total).fold(1.0, f64::max);
+        let pixels_per_unit = BAR / largest_total;
+
         y += LINE;
         body += &format!("<text x=\"10\" y=\"{y}\" font-weight=\"bold\">{title}</text>\n");
-        for (index, name) in figures.iter().enumerate().filter(|_| figures.len() > 1) {
-            let x = LABELS + 70.0 * index as f64;
-            body +=
-                &format!("<text x=\"{x}\" y=\"{y}\" fill=\"{}\">■ {name}</text>\n", COLORS[index]);
+        // Only stacked bars need a legend.
+        if measurements.len() > 1 {
+            for (index, name) in measurements.iter().enumerate() {
+                let x = LABELS + LEGEND_ENTRY_WIDTH * index as f64;
+                body += &format!(
+                    "<text x=\"{x}\" y=\"{y}\" fill=\"{}\">■ {name}</text>\n",
+                    COLORS[index]
+                );
+            }
         }
+
         for rows in groups() {
             y += LINE / 2.0;
-            body += &format!("<text x=\"10\" y=\"{}\">{}</text>\n", y + LINE, rows[0].scenario.1);
-            for row in rows.iter().filter(shown) {
+            body +=
+                &format!("<text x=\"10\" y=\"{}\">{}</text>\n", y + LINE, rows[0].scenario_title);
+            for row in rows.iter().filter(is_shown) {
                 y += LINE;
-                body += &bar(row, figures, scale, y);
+                body += &bar(row, measurements, pixels_per_unit, y);
             }
         }
         y += LINE;
@@ -54,17 +73,20 @@ pub(super) fn svg(results: &Results) -> String {
     )
 }
 
-fn bar(row: &Row, figures: &[&str], scale: f64, y: f64) -> String {
-    let name = row.contender.names().1;
+/// Returns the SVG of the line with baseline `y`: the program's name, a segment for each measurement, and their total.
+fn bar(row: &Row, measurements: &[&str], pixels_per_unit: f64, y: f64) -> String {
+    let name = row.contender.title();
     let mut x = LABELS;
-    let mut bar = format!("<text x=\"{}\" y=\"{y}\" text-anchor=\"end\">{name}</text>", x - 6.0);
-    for (figure, color) in figures.iter().zip(COLORS) {
-        let width = row.median(figure).unwrap_or_default() * scale;
-        let top = y - 11.0;
+    let mut bar =
+        format!("<text x=\"{}\" y=\"{y}\" text-anchor=\"end\">{name}</text>", x - NAME_GAP);
+    for (measurement, color) in measurements.iter().zip(COLORS) {
+        let width = row.median(measurement).unwrap_or_default() * pixels_per_unit;
+        let top = y - BAR_ASCENT;
         bar += &format!(
             "<rect x=\"{x:.1}\" y=\"{top}\" width=\"{width:.1}\" height=\"13\" fill=\"{color}\"/>"
         );
         x += width;
     }
-    bar + &format!("<text x=\"{:.1}\" y=\"{y}\">{:.0}</text>\n", x + 4.0, (x - LABELS) / scale)
+    let total = (x - LABELS) / pixels_per_unit;
+    bar + &format!("<text x=\"{:.1}\" y=\"{y}\">{total:.0}</text>\n", x + VALUE_GAP)
 }

@@ -1,4 +1,5 @@
-//! librdkafka and nothing else: the limit that the client sets for broker CPU, latency and memory.
+//! Implements the child process `feed`, which generates events and sends them with librdkafka alone. In `make compare`, it
+//! shows how much broker CPU, latency and memory are due to the Kafka client itself.
 
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -12,27 +13,46 @@ use super::stage::Job;
 use crate::child::Client;
 use crate::seen::{WRITTEN, now};
 
-/// The relay's default window, in events and in KiB.
-const WINDOW: (&str, &str) = ("15000", "16384");
+// The producer's queue is as large as the relay's default window.
+const MAX_QUEUED_MESSAGES: &str = "15000";
+const MAX_QUEUED_KIB: &str = "16384";
 
-/// Starts a producer that waits for [`request`]s.
+/// The approximate size of a payload without its padding.
+const PAYLOAD_OVERHEAD_BYTES: usize = 48;
+const KEY_COUNT: u64 = 10_000;
+/// A prime that scatters consecutive events over the keys.
+const KEY_STRIDE: u64 = 7919;
+
+/// Starts a child with this many `producers` for the topic of one run. It sends nothing until [`request_events`].
 pub(super) fn start(job: &Job, producers: usize) -> Client {
-    // At a constant rate, its latency is then about that of tuned Debezium.
-    let linger = if job.is_backlog { "50" } else { "15" };
+    // With a linger of 15 ms, the latency at a constant rate is about that of tuned Debezium.
+    let linger_ms = if job.is_backlog { "50" } else { "15" };
     Client::start(
         "feed",
-        &[&job.brokers, &job.topic(), linger, &job.partitions.to_string(), &producers.to_string()],
+        &[
+            &job.brokers,
+            &job.topic(),
+            linger_ms,
+            &job.partitions.to_string(),
+            &producers.to_string(),
+        ],
     )
 }
 
-/// Asks for `count` events of `bytes` each, in groups of `size`, at `rate` events per second.
-pub(super) fn request(producer: &mut Client, count: u64, bytes: u64, size: u64, rate: u64) {
-    producer.say(&format!("{count} {bytes} {size} {rate}"));
+/// Makes the child send `count` events of `bytes` each, at an average `rate` per second. A burst imitates a transaction.
+pub(super) fn request(
+    producer: &mut Client,
+    count: u64,
+    bytes: u64,
+    events_per_burst: u64,
+    rate: u64,
+) {
+    producer.say(&format!("{count} {bytes} {events_per_burst} {rate}"));
 }
 
-/// `feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS`: serves the requests on standard input.
+/// Runs `feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS`, which serves the requests on standard input until that ends.
 pub(crate) fn run(arguments: &[String]) -> Value {
-    let [brokers, topic, linger, partitions, producers] = arguments else {
+    let [brokers, topic, linger_ms, partitions, producers] = arguments else {
         panic!("feed BROKERS TOPIC LINGER_MS PARTITIONS PRODUCERS")
     };
     let [partitions, producers] = [partitions, producers].map(|it| it.parse::<u16>().unwrap());
@@ -40,21 +60,27 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     config
         .set("bootstrap.servers", brokers)
         .set("enable.idempotence", "true")
-        .set("linger.ms", linger)
-        .set("queue.buffering.max.messages", WINDOW.0)
-        .set("queue.buffering.max.kbytes", WINDOW.1);
+        .set("linger.ms", linger_ms)
+        .set("queue.buffering.max.messages", MAX_QUEUED_MESSAGES)
+        .set("queue.buffering.max.kbytes", MAX_QUEUED_KIB);
     let producers: Vec<ThreadedProducer<DefaultProducerContext>> =
         (0..producers).map(|_| config.create().unwrap()).collect();
+
     for line in io::stdin().lines() {
         let numbers: Vec<u64> = line.unwrap().split(' ').map(|it| it.parse().unwrap()).collect();
-        let [count, bytes, size, rate] = numbers[..] else { panic!("COUNT BYTES SIZE RATE") };
-        let begun = Instant::now();
-        let text = "0".repeat(usize::try_from(bytes).unwrap() - 48);
+        let [count, bytes, events_per_burst, rate] = numbers[..] else {
+            panic!("COUNT BYTES SIZE RATE")
+        };
+        let started_at = Instant::now();
+        let text = "0".repeat(usize::try_from(bytes).unwrap() - PAYLOAD_OVERHEAD_BYTES);
         for number in 0..count {
-            let due = begun + Duration::from_micros(number / size * size * 1_000_000 / rate);
+            let first_of_burst = number / events_per_burst * events_per_burst;
+            let due = started_at + Duration::from_micros(first_of_burst * 1_000_000 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
+
             let payload = format!("{{\"n\": {number}, {WRITTEN}{}, \"text\": \"{text}\"}}", now());
-            let key = (number * 7919 % 10_000).to_string();
+            let key = (number * KEY_STRIDE % KEY_COUNT).to_string();
+            // The ID is as long as a UUID.
             let id = format!("{number:036}");
             let headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(&id) });
             let partition = rand::random_range(0..partitions);
@@ -64,13 +90,16 @@ pub(crate) fn run(arguments: &[String]) -> Value {
                 .key(&key)
                 .payload(&payload)
                 .headers(headers);
-            // The queue is full.
+            // Retry while the producer's queue is full.
             while let Err((_, returned)) = producer.send(record) {
                 record = returned;
                 thread::sleep(Duration::from_millis(1));
             }
         }
     }
-    producers.iter().for_each(|it| it.flush(Duration::from_secs(60)).unwrap());
+
+    for producer in &producers {
+        producer.flush(Duration::from_secs(60)).unwrap();
+    }
     Value::Null
 }

@@ -1,60 +1,79 @@
-//! The figures of all runs, as Markdown tables of medians and ranges.
+//! Collects the measurements of `make compare`, and renders them as Markdown tables of medians and ranges. A *contender* is
+//! one of the compared programs.
 
 use super::contender::Contender;
 use crate::report::{Report, median};
 
-/// The name, column title and value of each figure of one run.
+/// The name, column title and value of each measurement of one run. A value is `None` if it does not apply to the contender.
 pub(super) type Figures = Vec<(&'static str, &'static str, Option<f64>)>;
 
-/// A name and a title.
+/// The short name of a scenario or measurement, and its title in the tables.
 pub(super) type Label = (&'static str, &'static str);
+
+/// Values below this are printed with one decimal place, unless they are counts.
+const DECIMAL_PLACE_THRESHOLD: f64 = 20.0;
 
 #[derive(Default)]
 pub(super) struct Results {
-    /// In the order of their first run.
+    /// The rows are in the order of their first run, so those of one scenario are adjacent.
     rows: Vec<Row>,
 }
 
+/// All runs of one contender in one scenario.
 pub(super) struct Row {
-    pub(super) scenario: Label,
+    pub(super) scenario_name: &'static str,
+    pub(super) scenario_title: &'static str,
     pub(super) contender: Contender,
     runs: Vec<Figures>,
 }
 
 impl Results {
-    pub(super) fn add(&mut self, scenario: Label, contender: Contender, figures: Figures) {
-        let shown =
-            figures.iter().filter_map(|(name, _, value)| Some(format!("{name} {:.1}", (*value)?)));
-        println!(
-            "# {} {}: {}",
-            scenario.0,
-            contender.names().0,
-            shown.collect::<Vec<_>>().join(", ")
-        );
-        match self.rows.iter_mut().find(|it| (it.scenario, it.contender) == (scenario, contender)) {
-            Some(row) => row.runs.push(figures),
-            None => self.rows.push(Row { scenario, contender, runs: vec![figures] }),
+    /// Prints and stores the measurements of one run.
+    pub(super) fn add(&mut self, scenario: Label, contender: Contender, measurements: Figures) {
+        let (scenario_name, scenario_title) = scenario;
+        let mut shown = Vec::new();
+        for (name, _, value) in &measurements {
+            if let Some(value) = value {
+                shown.push(format!("{name} {value:.1}"));
+            }
+        }
+        println!("# {scenario_name} {}: {}", contender.name(), shown.join(", "));
+
+        let existing_row = self
+            .rows
+            .iter_mut()
+            .find(|row| row.scenario_name == scenario_name && row.contender == contender);
+        match existing_row {
+            Some(row) => row.runs.push(measurements),
+            None => self.rows.push(Row {
+                scenario_name,
+                scenario_title,
+                contender,
+                runs: vec![measurements],
+            }),
         }
     }
 
+    /// Returns the rows, grouped by scenario.
     pub(super) fn scenarios(&self) -> impl Iterator<Item = &[Row]> {
-        self.rows.chunk_by(|a, b| a.scenario == b.scenario)
+        self.rows.chunk_by(|a, b| a.scenario_name == b.scenario_name)
     }
 
-    /// One table for each set of figures.
+    /// Renders the results as Markdown. Consecutive rows with the same columns share a table.
     pub(super) fn tables(&self) -> String {
         let mut text = String::new();
         for table in self.rows.chunk_by(|a, b| a.labels().eq(b.labels())) {
             let titles: Vec<_> = table[0].labels().map(|(_, title)| title).collect();
+            // The two additional columns name the scenario and the program.
             let rule = "---|".repeat(titles.len() + 2);
             text += &format!("\n| Scenario | Program | {} |\n|{rule}\n", titles.join(" | "));
-            for rows in table.chunk_by(|a, b| a.scenario == b.scenario) {
+            for rows in table.chunk_by(|a, b| a.scenario_name == b.scenario_name) {
                 for (index, row) in rows.iter().enumerate() {
-                    let scenario = if index == 0 { row.scenario.1 } else { "" };
+                    let scenario = if index == 0 { row.scenario_title } else { "" };
                     let cells: Vec<_> = row.labels().map(|(name, _)| row.cell(name)).collect();
                     text += &format!(
                         "| {scenario} | {} | {} |\n",
-                        row.contender.names().1,
+                        row.contender.title(),
                         cells.join(" | ")
                     );
                 }
@@ -66,21 +85,30 @@ impl Results {
     /// Writes every median, with pgoutbox's as the reference.
     pub(super) fn report(&self, report: &mut Report) {
         for rows in self.scenarios() {
-            let ours = rows.iter().find(|row| row.contender == Contender::Pgoutbox);
-            for (row, (name, unit)) in
-                rows.iter().flat_map(|row| row.labels().map(move |it| (row, it)))
-            {
-                let Some(value) = row.median(name) else { continue };
-                let full = format!("compare/{}/{}/{name}", row.scenario.0, row.contender.names().0);
-                report.figure(&full, value, unit, ours.and_then(|it| it.median(name)));
+            let pgoutbox_row = rows.iter().find(|row| row.contender == Contender::Pgoutbox);
+            for row in rows {
+                // A column's title includes its unit.
+                for (name, unit) in row.labels() {
+                    let Some(value) = row.median(name) else { continue };
+                    let full_name =
+                        format!("compare/{}/{}/{name}", row.scenario_name, row.contender.name());
+                    report.figure(
+                        &full_name,
+                        value,
+                        unit,
+                        pgoutbox_row.and_then(|it| it.median(name)),
+                    );
+                }
             }
         }
     }
 }
 
 impl Row {
+    /// Returns the median of the measurement `name`, or `None` if no run has a value for it.
     pub(super) fn median(&self, name: &str) -> Option<f64> {
-        Some(self.values(name)).filter(|it| !it.is_empty()).map(median)
+        let values = self.values(name);
+        if values.is_empty() { None } else { Some(median(values)) }
     }
 
     fn labels(&self) -> impl Iterator<Item = Label> {
@@ -88,14 +116,20 @@ impl Row {
     }
 
     fn values(&self, name: &str) -> Vec<f64> {
-        self.runs.iter().flatten().filter(|it| it.0 == name).filter_map(|it| it.2).collect()
+        self.runs
+            .iter()
+            .flatten()
+            .filter(|(measured, ..)| *measured == name)
+            .filter_map(|(.., value)| *value)
+            .collect()
     }
 
-    /// `median (minimum–maximum)`.
+    /// Formats the measurement `name` as `median (minimum–maximum)`, or as an empty cell if it has no value.
     fn cell(&self, name: &str) -> String {
-        let Some(middle) = self.median(name) else { return String::new() };
-        let end = |pick: fn(f64, f64) -> f64| self.values(name).into_iter().reduce(pick).unwrap();
-        let digits = usize::from(middle < 20.0 && name != "duplicates");
-        format!("{middle:.digits$} ({:.digits$}–{:.digits$})", end(f64::min), end(f64::max))
+        let Some(median) = self.median(name) else { return String::new() };
+        let minimum = self.values(name).into_iter().reduce(f64::min).unwrap();
+        let maximum = self.values(name).into_iter().reduce(f64::max).unwrap();
+        let digits = if median < DECIMAL_PLACE_THRESHOLD && name != "duplicates" { 1 } else { 0 };
+        format!("{median:.digits$} ({minimum:.digits$}–{maximum:.digits$})")
     }
 }

@@ -1,4 +1,5 @@
-//! The servers that all contenders share, and the slot and topic of one run.
+//! Provides the servers that all scenarios of `make compare` share. Each run of a *contender*, one of the compared
+//! programs, gets a [`Job`] with its own slot and topics, so that it sees nothing of earlier runs.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -23,30 +24,36 @@ use crate::support::{
 };
 use crate::usage::congestion_control;
 
-/// Each look at a topic is a request to the broker that is being measured.
+/// How often to count a topic's records. Each count is a request to the broker that is being measured.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LIMIT: Duration = Duration::from_secs(300);
+const TOPICS_PER_CREATE_REQUEST: usize = 100;
 
 pub(super) struct Stage {
+    /// PostgreSQL, the single Kafka broker, and the numbers of rows and runs.
     pub(super) bench: Bench,
+    /// A phrase for the report that says how PostgreSQL is reached.
     network: String,
+    /// This process's address on the network that leads to PostgreSQL.
     own_host: IpAddr,
     database: SocketAddr,
+    /// A Kafka Connect worker for each selected configuration of Debezium.
     workers: Vec<(Tuning, Debezium)>,
+    /// Sets the delays that the proxy in front of the single broker adds to new connections.
     link: watch::Sender<Link>,
-    /// Started by the first scenario that needs it.
+    /// The Kafka cluster with three brokers, which is started by the first scenario that needs it.
     cluster: OnceCell<PrivateKafka>,
 }
 
-/// Where the events go.
+/// The topics of a scenario, and the kind of Kafka that has them.
 #[derive(Clone, Copy)]
 pub(super) struct Broker {
     pub(super) topics: u32,
-    /// Of each topic.
+    /// The partition count of each topic.
     pub(super) partitions: i32,
-    /// `None` for a direct connection.
+    /// The delays that a proxy adds, or `None` for a direct connection.
     pub(super) link: Option<Link>,
-    /// Three brokers, and three replicas of each partition.
+    /// Whether there are three brokers and three replicas of each partition, instead of one.
     pub(super) is_replicated: bool,
 }
 
@@ -57,26 +64,32 @@ pub(super) const WIDE_REMOTE: Broker = Broker { partitions: 60, ..REMOTE };
 
 /// One run's input and output.
 pub(super) struct Job {
-    /// Also the name of its publication.
+    /// The name of the outbox table, and of its publication.
     pub(super) table: String,
     pub(super) slot: String,
     pub(super) topics: Topics,
-    /// One for each aggregate type: `bench`, `bench1` and so on.
+    /// The full name of the topic for each aggregate type: `bench`, `bench1` and so on.
     pub(super) topic_names: Vec<String>,
     pub(super) partitions: i32,
+    /// The bootstrap servers for the contender, which may be a proxy.
     pub(super) brokers: String,
+    /// PostgreSQL's address for the contender, which may be a proxy.
     pub(super) database: SocketAddr,
+    /// A direct connection to Kafka, which reads the topics' end offsets.
     watcher: BaseConsumer,
+    /// Whether the rows are written before the run. Some contenders then linger longer to form larger batches.
     pub(super) is_backlog: bool,
 }
 
 impl Job {
+    /// Returns the topic of the aggregate type `bench`, which is the only one in most scenarios.
     pub(super) fn topic(&self) -> String {
         self.topics.name("bench")
     }
 }
 
 impl Stage {
+    /// Starts the servers and warms up the broker. PostgreSQL runs in its own network namespace if that is possible.
     pub(super) async fn start() -> Self {
         let namespace = match std::env::var_os("BENCH_LOOPBACK") {
             Some(_) => Err("BENCH_LOOPBACK is set".to_owned()),
@@ -84,9 +97,9 @@ impl Stage {
                 .map_err(|error| format!("a network namespace needs root and iproute2: {error}")),
         };
         let (network, [own_host, database_host]) = match &namespace {
-            Ok(it) => (
+            Ok(namespace) => (
                 "behind a veth pair, with CUBIC".to_owned(),
-                [&it.outer, &it.inner].map(|it| it.parse().unwrap()),
+                [&namespace.outer, &namespace.inner].map(|address| address.parse().unwrap()),
             ),
             Err(why) => (
                 format!("on loopback, with {} ({})", congestion_control(), why.trim()),
@@ -94,21 +107,29 @@ impl Stage {
             ),
         };
         println!("# PostgreSQL is {network}");
+
+        let writes_backlogs = false;
         let bench = Bench {
             rows: variable("BENCH_ROWS", 300_000),
-            ..Bench::start_behind(namespace.ok(), false).await
+            ..Bench::start_behind(namespace.ok(), writes_backlogs).await
         };
         let database = SocketAddr::new(database_host, bench.database.cluster().port());
+
+        // One of the broker's listeners advertises another port than its own. The proxy listens on that port, so that clients
+        // keep using it after they have fetched the metadata.
         let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
         let target = port(bench.kafka.brokers_of(KafkaListener::Elsewhere));
         let link = link::start(port(bench.kafka.elsewhere()), target).await;
+
         let mut workers = Vec::new();
         for contender in Contender::chosen() {
             if let Contender::Debezium(tuning) = contender {
                 workers.push((tuning, tuning.worker(&bench, &[]).await));
             }
         }
-        warm_up(&bench.kafka, 1).await;
+
+        let replicas = 1;
+        warm_up(&bench.kafka, replicas).await;
         Self { bench, network, own_host, database, workers, link, cluster: OnceCell::new() }
     }
 
@@ -125,36 +146,38 @@ impl Stage {
         sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
     }
 
-    /// A new topic, and a copy of the slot `base`.
+    /// Prepares a run that reads `table`: creates its topics, sets the proxy's delays, and copies `base_slot`.
     pub(super) async fn job(
         &self,
         table: &str,
-        base: &str,
+        base_slot: &str,
         broker: Broker,
         is_backlog: bool,
     ) -> Job {
-        let Broker { topics: count, partitions, link, is_replicated } = broker;
+        let Broker { topics: topic_count, partitions, link, is_replicated } = broker;
         let (kafka, replicas) = match is_replicated {
             true => (self.cluster.get_or_init(start_cluster).await, 3),
             false => (&self.bench.kafka, 1),
         };
+
         let topics = Topics::new(&kafka.brokers(), "compare");
         let mut topic_names =
-            Vec::from_iter((1..count).map(|it| topics.name(&format!("bench{it}"))));
-        for names in topic_names.chunks(100) {
-            let new = Vec::from_iter(
-                names
-                    .iter()
-                    .map(|it| NewTopic::new(it, partitions, TopicReplication::Fixed(replicas))),
-            );
-            let created = topics.admin().create_topics(&new, &AdminOptions::new()).await.unwrap();
+            Vec::from_iter((1..topic_count).map(|it| topics.name(&format!("bench{it}"))));
+        for names in topic_names.chunks(TOPICS_PER_CREATE_REQUEST) {
+            let new_topics =
+                Vec::from_iter(names.iter().map(|name| {
+                    NewTopic::new(name, partitions, TopicReplication::Fixed(replicas))
+                }));
+            let created =
+                topics.admin().create_topics(&new_topics, &AdminOptions::new()).await.unwrap();
             assert!(created.iter().all(Result::is_ok), "{created:?}");
         }
         topics.create("bench", partitions, replicas, &[]).await;
         topic_names.push(topics.name("bench"));
+
         self.link.send_replace(link.unwrap_or_default());
         let brokers = if link.is_some() { kafka.elsewhere() } else { kafka.brokers() };
-        let slot = copy_slot(&self.bench, base).await;
+        let slot = copy_slot(&self.bench, base_slot).await;
         let watcher =
             ClientConfig::new().set("bootstrap.servers", kafka.brokers()).create().unwrap();
         Job {
@@ -184,39 +207,49 @@ impl Stage {
             .replace(&self.database.to_string(), &job.database.to_string())
     }
 
+    /// Drops the job's slot, and deletes its topics.
     pub(super) async fn finish(&self, job: Job) {
         drop_slot(&self.bench, &job.slot).await;
         let names = Vec::from_iter(job.topic_names.iter().map(String::as_str));
         job.topics.admin().delete_topics(&names, &AdminOptions::new()).await.unwrap();
     }
 
-    /// The number of records in the job's topic, from one request.
+    /// Returns the number of records in the job's topics, or 0 if the single request for their end offsets fails.
     pub(super) fn records(&self, job: &Job) -> u64 {
         let mut ends = TopicPartitionList::new();
-        job.topic_names.iter().for_each(|it| ends.add_partition_range(it, 0, job.partitions - 1));
+        for topic in &job.topic_names {
+            ends.add_partition_range(topic, 0, job.partitions - 1);
+        }
         ends.set_all_offsets(Offset::End).unwrap();
         let ends = tokio::task::block_in_place(|| job.watcher.offsets_for_times(ends, LIMIT));
-        let end = |offset: Offset| offset.to_raw().and_then(|it| u64::try_from(it).ok());
-        ends.map_or(0, |it| it.elements().iter().filter_map(|it| end(it.offset())).sum())
+        let Ok(ends) = ends else { return 0 };
+
+        // A negative value means that the partition's end offset is unknown.
+        let to_count = |offset: Offset| offset.to_raw().and_then(|raw| u64::try_from(raw).ok());
+        ends.elements().iter().filter_map(|partition| to_count(partition.offset())).sum()
     }
 
-    /// When the job's topic has `count` records.
+    /// Waits until the job's topics have at least `count` records, and returns that time.
     pub(super) async fn reached(&self, job: &Job, count: u64) -> Instant {
-        let limit = Instant::now() + LIMIT;
+        let deadline = Instant::now() + LIMIT;
         while self.records(job) < count {
-            assert!(Instant::now() < limit, "{} does not reach {count} records", job.topic());
+            assert!(Instant::now() < deadline, "{} does not reach {count} records", job.topic());
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Instant::now()
     }
 
-    /// Versions and hardware.
+    /// Returns the report's first line, which names the software versions and the hardware.
     pub(super) fn describe(&self) -> String {
-        let field = |file: &str, name: &str| {
+        let proc_field = |file: &str, name: &str| {
             let text = fs::read_to_string(file).unwrap();
             let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_once(':'));
             value.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
         };
+        let memory_kib: f64 =
+            proc_field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap();
+        let memory_gib = memory_kib / f64::from(1 << 20);
+        // The second-to-last component of a library path names the product and its version.
         let version = |libraries: String| libraries.rsplit('/').nth(1).unwrap().to_owned();
         format!(
             "pgoutbox {}, {}, {}, {}. {} cores ({}), {:.0} GiB of memory. PostgreSQL is {}. {} rows, {} runs.\n",
@@ -225,9 +258,8 @@ impl Stage {
             version(kafka_libraries()),
             version(debezium_libraries()),
             std::thread::available_parallelism().unwrap(),
-            field("/proc/cpuinfo", "model name"),
-            field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse::<f64>().unwrap()
-                / f64::from(1 << 20),
+            proc_field("/proc/cpuinfo", "model name"),
+            memory_gib,
             self.network,
             self.bench.rows,
             self.bench.runs,
@@ -235,6 +267,7 @@ impl Stage {
     }
 }
 
+/// Starts a Kafka cluster with three brokers, and warms it up.
 async fn start_cluster() -> PrivateKafka {
     let properties = vec![
         ("min.insync.replicas", "2".to_owned()),
@@ -247,19 +280,36 @@ async fn start_cluster() -> PrivateKafka {
         ..KafkaOptions::default()
     };
     let cluster = PrivateKafka::start(&options).await;
-    warm_up(&cluster, 3).await;
+    let replicas = 3;
+    warm_up(&cluster, replicas).await;
     cluster
 }
 
 /// Sends small requests until the JIT compilers have had time for the produce and fetch paths.
 async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let topics = Topics::new(&kafka.brokers(), "warm");
-    topics.create("bench", 6, replicas.into(), &[]).await;
+    let partitions = 6;
+    topics.create("bench", partitions, replicas.into(), &[]).await;
     let topic = topics.name("bench");
     let seconds = variable("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas);
-    let consumer = Client::start("consume", &[topics.brokers(), &topic, "6", "beginning"]);
-    let mut feed = Client::start("feed", &[topics.brokers(), &topic, "0", "6", "1"]);
-    super::producer::request(&mut feed, 2000 * seconds, 400, 1, 2000);
+
+    let partitions = partitions.to_string();
+    let linger_ms = "0";
+    let producers = "1";
+    let consumer = Client::start("consume", &[topics.brokers(), &topic, &partitions, "beginning"]);
+    let mut feed =
+        Client::start("feed", &[topics.brokers(), &topic, linger_ms, &partitions, producers]);
+
+    let events_per_second = 2000;
+    let payload_bytes = 400;
+    let events_per_burst = 1;
+    super::producer::request(
+        &mut feed,
+        events_per_second * seconds,
+        payload_bytes,
+        events_per_burst,
+        events_per_second,
+    );
     feed.finish().await;
     consumer.finish().await;
     topics.delete("bench").await;
