@@ -1,4 +1,5 @@
-//! Reads a topic and tells what it has seen of the events in it.
+//! Implements the child process `consume`, which reads Kafka topics for a benchmark, and reports the latency, order and
+//! duplicates of their events.
 
 use std::time::Duration;
 
@@ -9,9 +10,10 @@ use serde_json::Value;
 
 use crate::seen::Seen;
 
-/// `consume BROKERS TOPIC,... PARTITIONS FROM`, from the topic's `end` or its `beginning`.
+/// Runs `consume BROKERS TOPIC,... PARTITIONS FROM`. `PARTITIONS` is each topic's partition count, and `FROM` is `end` or
+/// `beginning`. Returns the statistics as JSON once standard input is closed and no more records arrive.
 pub(crate) fn run(arguments: &[String]) -> Value {
-    let [brokers, topic, partitions, from] = arguments else {
+    let [brokers, topics, partitions, from] = arguments else {
         panic!("consume BROKERS TOPIC PARTITIONS FROM")
     };
     let from = if from == "end" { Offset::End } else { Offset::Beginning };
@@ -21,16 +23,20 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         .set("enable.auto.commit", "false")
         .create()
         .unwrap();
+
     let mut assignment = TopicPartitionList::new();
-    let last = partitions.parse::<i32>().unwrap() - 1;
-    topic.split(',').for_each(|it| assignment.add_partition_range(it, 0, last));
+    let last_partition = partitions.parse::<i32>().unwrap() - 1;
+    for topic in topics.split(',') {
+        assignment.add_partition_range(topic, 0, last_partition);
+    }
     assignment.set_all_offsets(from).unwrap();
     consumer.assign(&assignment).unwrap();
-    let mut seen = Seen::listen();
+
+    let mut statistics = Seen::listen();
     loop {
         match consumer.poll(Duration::from_millis(100)) {
-            Some(record) => seen.take(record.unwrap().payload().unwrap_or_default()),
-            None if seen.is_over() => return seen.finish(),
+            Some(record) => statistics.take(record.unwrap().payload().unwrap_or_default()),
+            None if statistics.is_over() => return statistics.finish(),
             None => {}
         }
     }

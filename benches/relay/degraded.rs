@@ -1,4 +1,8 @@
-//! The delay of healthy events beside a hanging sink or path, and the requests that a rate limit costs.
+//! Measures how much a hanging destination delays the events of a healthy one, and how many requests the relay wastes on
+//! a rate-limited webhook. These are the benchmarks `degraded/…`.
+//!
+//! Events of the aggregate type `order` go to the healthy webhook, which is the sink `out`. Those of the type `ill` go to
+//! the destination that hangs.
 
 use std::time::{Duration, Instant};
 
@@ -11,59 +15,80 @@ use tokio::time::sleep;
 use crate::common::nats::NatsServer;
 use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{HANG, SIGNING_SECRET, WebhookServer};
+use crate::load::create_topic;
 use crate::report::Report;
 use crate::support::{
     Database, QueueKind, Rabbit, RabbitVersion, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-/// Each with its default timeout in seconds.
+/// The kinds of hanging destination, each with its sink's default timeout in seconds. `path` is one URL path of the
+/// healthy webhook, and the others are separate sinks.
 const HANGING: [(&str, f64); 5] =
     [("kafka", 18.0), ("rabbitmq", 30.0), ("nats", 5.0), ("http", 15.0), ("path", 15.0)];
-/// More than the default window holds.
+/// The number of events for the hanging destination, which is more than the default window holds.
 const BACKLOG: usize = 16_000;
-/// Longer than the time between two probes.
+/// How long healthy events are timed. It exceeds the time between two probes of an open circuit breaker.
 const OBSERVATION: Duration = Duration::from_secs(60);
 
+const RATE_LIMITED_EVENTS: usize = 1000;
+
+/// An outbox, the healthy webhook, and the settings of an initialized relay between them.
 struct Deployment {
     database: Database,
     healthy: WebhookServer,
     settings: Settings,
 }
 
-/// The scenarios mostly wait, so they run concurrently.
+/// Runs the selected scenarios concurrently, because they mostly wait.
 pub(crate) async fn all(report: &mut Report) {
     if !report.wants_some("degraded") {
         return;
     }
-    // Each has a thread, because the relay's commands block.
+
+    // Each scenario has its own thread, because running a `pgoutbox` command blocks.
     let spawn = |(kind, _)| spawn_blocking(move || Handle::current().block_on(hanging(kind)));
     let wanted = Vec::from_iter(
-        HANGING.into_iter().filter(|it| report.wants(&format!("degraded/{}", it.0))),
+        HANGING.into_iter().filter(|(kind, _)| report.wants(&format!("degraded/{kind}"))),
     );
     let scenarios = try_join_all(wanted.iter().copied().map(spawn));
     let (requests, seconds) = rate_limit().await;
     let delays = scenarios.await.unwrap();
+
     for ((kind, timeout), [first, p99, worst]) in wanted.into_iter().zip(delays) {
+        // The target for the first delay is the sink's timeout plus 10 s.
         report.figure(&format!("degraded/{kind}/first"), first, "s", Some(timeout + 10.0));
-        report.figure(&format!("degraded/{kind}/p99"), p99 * 1000.0, "ms", None);
-        report.figure(&format!("degraded/{kind}/worst"), worst * 1000.0, "ms", None);
+        report.record_absolute(&format!("degraded/{kind}/p99"), p99 * 1000.0, "ms");
+        report.record_absolute(&format!("degraded/{kind}/worst"), worst * 1000.0, "ms");
     }
-    report.figure("degraded/limited/requests", requests, "requests", Some(1000.0));
+    // Ideally, each event takes one request, and all take 50 s at the limit of 20 requests per second.
+    report.figure(
+        "degraded/limited/requests",
+        requests,
+        "requests",
+        Some(RATE_LIMITED_EVENTS as f64),
+    );
     report.figure("degraded/limited/time", seconds, "s", Some(50.0));
 }
 
-/// The delay of the first healthy event behind the backlog, and the p99 and maximum of the later ones, in seconds.
+/// Makes a destination of this `kind` hang, and overfills the window with its events. Returns three delays of healthy
+/// events, in seconds: the initial one behind that backlog, and the p99 and maximum of the later ones.
 async fn hanging(kind: &str) -> [f64; 3] {
-    let mut it = Deployment::new().await;
-    let port =
-        |url: &str| url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap();
+    let mut deployment = Deployment::new().await;
+    let port_of = |url: &str| {
+        let port_and_path = url.rsplit(':').next().unwrap();
+        port_and_path.split('/').next().unwrap().parse().unwrap()
+    };
     let address = |proxy: &Proxy| format!("127.0.0.1:{}", proxy.port());
-    let (rabbit, nats, other);
+
+    // The server behind the proxy must outlive the `match`.
+    let rabbit;
+    let nats;
+    let other_webhook;
     let (proxy, sink, mut route) = match kind {
         "kafka" => {
             let topics = Topics::new(&kafka_brokers(), "hanging");
-            let proxy = Proxy::start_for_broker(port(&kafka_brokers())).await;
-            topics.create("ill", 6, 1, &[]).await;
+            let proxy = Proxy::start_for_broker(port_of(&kafka_brokers())).await;
+            create_topic(&topics, "ill").await;
             let sink = json!({"kafka": {"brokers": address(&proxy)}});
             (proxy, sink, json!({"topic": topics.name("ill")}))
         }
@@ -71,7 +96,7 @@ async fn hanging(kind: &str) -> [f64; 3] {
             rabbit = Rabbit::create(RabbitVersion::Newest, "hanging");
             rabbit.allow_everything();
             rabbit.create_queue("q", QueueKind::Classic, json!({}));
-            let proxy = Proxy::start(port(&rabbit.relay_url())).await;
+            let proxy = Proxy::start(port_of(&rabbit.relay_url())).await;
             let sink = json!({"rabbitmq": {"url": rabbit.relay_url_through(proxy.port())}});
             (proxy, sink, json!({"exchange": "", "routing_key": "q"}))
         }
@@ -82,45 +107,51 @@ async fn hanging(kind: &str) -> [f64; 3] {
             (proxy, sink, json!({}))
         }
         _ => {
-            other = WebhookServer::start("").await;
-            let proxy = Proxy::start(other.nginx.port).await;
+            other_webhook = WebhookServer::start("").await;
+            let proxy = Proxy::start(other_webhook.nginx.port).await;
             let sink = webhook(proxy.port());
             (proxy, sink, json!({"path": "/ill"}))
         }
     };
+
     route["sink"] = if kind == "path" { "out" } else { "ill" }.into();
-    it.settings = it
+    deployment.settings = deployment
         .settings
         .with("routes", json!([{"match": {"aggregate_type": "order"}, "sink": "out"}, route]));
     if kind != "path" {
-        it.settings = it.settings.with("sinks.ill", sink);
+        deployment.settings = deployment.settings.with("sinks.ill", sink);
     }
-    let _relay = Relay::streaming(&it.settings).await;
-    it.insert("ill", 100).await;
-    it.database.wait_confirmed(it.database.wal_end().await).await;
+
+    // Deliver some events first, so that the sink is connected when its destination begins to hang.
+    let _relay = Relay::streaming(&deployment.settings).await;
+    deployment.insert("ill", 100).await;
+    deployment.database.wait_confirmed(deployment.database.wal_end().await).await;
     proxy.freeze();
-    it.healthy.respond_with(|it| if it.destination == "/ill" { HANG } else { 204 });
-    it.insert("ill", BACKLOG).await;
-    // The lookahead can send one event early, but not the second of its key.
-    let first = it.deliver(1).await + it.deliver(1).await;
+    deployment
+        .healthy
+        .respond_with(|request| if request.destination == "/ill" { HANG } else { 204 });
+    deployment.insert("ill", BACKLOG).await;
+
+    // Time two events of one key, because the relay's lookahead can send the first past the full window, but not the second.
+    let first = deployment.deliver(1).await + deployment.deliver(1).await;
     let began = Instant::now();
     let mut delays = Vec::new();
     while began.elapsed() < OBSERVATION {
-        it.insert("ill", 10).await;
-        delays.push(it.deliver(1).await);
+        deployment.insert("ill", 10).await;
+        delays.push(deployment.deliver(1).await);
         sleep(Duration::from_millis(100)).await;
     }
     delays.sort_by(f64::total_cmp);
     [first, delays[delays.len() * 99 / 100], delays[delays.len() - 1]]
 }
 
-/// The requests and seconds for 1,000 events at 20 requests/s.
+/// Delivers events to a webhook that allows 20 requests per second. Returns the number of requests and the seconds taken.
 async fn rate_limit() -> (f64, f64) {
-    let it = Deployment::new().await;
-    it.healthy.limit_rate(20);
-    let _relay = Relay::streaming(&it.settings).await;
-    let seconds = it.deliver(1000).await;
-    (it.healthy.requests() as f64, seconds)
+    let deployment = Deployment::new().await;
+    deployment.healthy.limit_rate(20);
+    let _relay = Relay::streaming(&deployment.settings).await;
+    let seconds = deployment.deliver(RATE_LIMITED_EVENTS).await;
+    (deployment.healthy.requests() as f64, seconds)
 }
 
 fn webhook(port: u16) -> Value {
@@ -139,25 +170,27 @@ impl Deployment {
         Self { database, healthy, settings }
     }
 
-    async fn insert(&self, kind: &str, count: usize) {
+    /// Commits `count` events. Single events all have the same key, and those of a larger transaction have one each.
+    async fn insert(&self, aggregate_type: &str, count: usize) {
         let key = if count == 1 { "'1'" } else { "gen_random_uuid()" };
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-             SELECT '{kind}', {key}, 'happened', '{{}}' FROM generate_series(1, {count})"
+             SELECT '{aggregate_type}', {key}, 'happened', '{{}}' FROM generate_series(1, {count})"
         );
         self.database.sql().run(&insert).await;
     }
 
-    /// The seconds until this many new healthy events have arrived.
+    /// Commits `count` events for the healthy webhook, and returns the seconds until all have arrived.
     async fn deliver(&self, count: usize) -> f64 {
-        let mut seen = self.healthy.read(0).len();
+        // `read(n)` returns the accepted requests after the first `n`.
+        let mut received = self.healthy.read(0).len();
         let began = Instant::now();
-        let wanted = seen + count;
+        let wanted = received + count;
         self.insert("order", count).await;
-        while seen < wanted {
+        while received < wanted {
             assert!(began.elapsed() < Duration::from_secs(180), "healthy events are stuck");
             sleep(Duration::from_millis(5)).await;
-            seen += self.healthy.read(seen).len();
+            received += self.healthy.read(received).len();
         }
         began.elapsed().as_secs_f64()
     }

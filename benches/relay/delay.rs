@@ -1,4 +1,4 @@
-//! A TCP proxy that adds latency without limiting bandwidth.
+//! Implements a TCP proxy that adds latency without limiting bandwidth. Benchmarks use it to imitate a distant server.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,21 +10,27 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-/// Accepts connections until it is dropped.
+/// A running proxy, which accepts connections until it is dropped.
 pub(crate) struct Delay {
+    /// The port on which the proxy listens.
     pub(crate) port: u16,
     acceptor: JoinHandle<()>,
 }
 
 impl Delay {
-    /// Forwards to `127.0.0.1:target`, with half of `round_trip` in each direction.
+    /// Starts a proxy from a free local port to `127.0.0.1:target`.
     pub(crate) async fn start(target: u16, round_trip: Duration) -> Self {
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
         Self::between(on_loopback(0), on_loopback(target), round_trip).await
     }
 
-    pub(crate) async fn between(own: SocketAddr, target: SocketAddr, round_trip: Duration) -> Self {
-        let listener = TcpListener::bind(own).await.unwrap();
+    /// Starts a proxy from `listen_address` to `target`, which adds half of `round_trip` in each direction.
+    pub(crate) async fn between(
+        listen_address: SocketAddr,
+        target: SocketAddr,
+        round_trip: Duration,
+    ) -> Self {
+        let listener = TcpListener::bind(listen_address).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let acceptor = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -48,14 +54,19 @@ impl Drop for Delay {
     }
 }
 
-/// Keeps reading while earlier bytes wait, so that delays overlap.
+/// Copies bytes from `from` to `to`, each after `delay`. It keeps reading while earlier bytes wait, so that delays overlap.
 pub(crate) async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
     let (sender, mut waiting) = mpsc::unbounded_channel();
     let read = async move {
         let mut buffer = vec![0; 64 * 1024];
-        while let Ok(length @ 1..) = from.read(&mut buffer).await
-            && sender.send((Instant::now() + delay, buffer[..length].to_vec())).is_ok()
-        {}
+        while let Ok(length) = from.read(&mut buffer).await
+            && length > 0
+        {
+            let due = Instant::now() + delay;
+            if sender.send((due, buffer[..length].to_vec())).is_err() {
+                break;
+            }
+        }
     };
     let write = async move {
         while let Some((due, bytes)) = waiting.recv().await {

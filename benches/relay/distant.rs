@@ -1,4 +1,5 @@
 //! Measures the Kafka sink on a distant or slow broker: a backfill of old rows, slow writes, and many idle topics.
+//! These are the benchmarks `distant/…`. A proxy in front of the local broker adds the delays that a [`Link`] describes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,8 +19,10 @@ use crate::support::{KafkaListener, Relay, Settings, Topics, wait_until};
 
 const DELIVERED: &str = "pgoutbox_events_delivered_total";
 const DISTANT: Link = Link::from_millis(20, 0);
+/// Imitates a broker that writes to object storage: each request is slow, but several are served concurrently.
 const SLOW_WRITES: Link = Link::with_concurrent_writes(Duration::from_millis(500));
 const ACTIVE_TOPICS: usize = 10;
+/// The memory limit in the project's Helm chart, which is the reference for the relay's peak memory.
 const MEMORY_LIMIT_OF_CHART_MIB: f64 = 128.0;
 
 /// A steady load, of one event per transaction.
@@ -28,6 +31,7 @@ struct Traffic {
     /// Each topic gets one event at the start. Only the active ones get more.
     topics: usize,
     active_topics: usize,
+    /// The partition count of each active topic.
     partitions: i32,
     events_per_second: u64,
     warm_up_seconds: u64,
@@ -35,9 +39,11 @@ struct Traffic {
 }
 
 struct TrafficResult {
+    /// The 99th percentile of the latency from commit to consumer.
     p99_ms: f64,
     /// The events that were committed but not delivered when the load ended.
     backlog: f64,
+    /// The size of the relay's producer pool when the load ended.
     producers: f64,
     peak_mib: f64,
 }
@@ -46,6 +52,8 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants_some("distant/") {
         return;
     }
+
+    // One of the broker's listeners advertises another port than its own, and the proxy listens on that port.
     let port = |address: String| -> u16 { address.rsplit_once(':').unwrap().1.parse().unwrap() };
     let broker_port = port(bench.kafka.brokers_of(KafkaListener::Elsewhere));
     let link = link::start(port(bench.kafka.elsewhere()), broker_port).await;
@@ -64,20 +72,23 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// A backfill takes its timestamps from `created_at`, and a broker may forget the producer of such old records.
+/// Measures the backfill of rows that are three days old. Their records take their timestamps from `created_at`, and a
+/// broker may forget the producer of such old records, which restricts the sink's pipelining.
 async fn old_rows(bench: &Bench, report: &mut Report) {
     let table = "old_rows";
     let sql = bench.database.sql();
     sql.run(&create_table_with(table, SNAPSHOTS)).await;
     sql.run(&format!("ALTER TABLE {table} ALTER created_at SET DEFAULT now() - interval '3 days'"))
         .await;
-    sql.run(&insert_with(table, bench.rows, 1000, PAYLOAD)).await;
+    let rows_per_transaction = 1000;
+    sql.run(&insert_with(table, bench.rows, rows_per_transaction, PAYLOAD)).await;
     // Otherwise the first run would set the hint bits.
     sql.run(&format!("VACUUM ANALYZE {table}")).await;
     let settings = settings_for(bench, table);
 
     for partitions in [6, 60] {
         let name = format!("distant/old-rows/{partitions}");
+        // The slash lets `BENCH_ONLY` select `6/` without also selecting `60`.
         if !report.wants(&format!("{name}/")) {
             continue;
         }
@@ -88,12 +99,14 @@ async fn old_rows(bench: &Bench, report: &mut Report) {
             })
             .await;
         }
-        report.runs(&name, "rows/s", None, &runs, |rate| *rate);
+        report.record_absolute_median(&name, "rows/s", &runs, |rate| *rate);
     }
 }
 
+/// Backfills the table into a new topic, and returns the rows per second.
 async fn backfill_rate(bench: &Bench, settings: &Settings, partitions: i32) -> f64 {
-    let topics = create_topics(bench, 1, partitions).await;
+    let topic_count = 1;
+    let topics = create_topics(bench, topic_count, partitions).await;
     let slot = new_slot();
     let settings = initialize(bench, settings, &topics, &slot, "send");
     let rows = bench.rows as f64;
@@ -108,6 +121,7 @@ async fn backfill_rate(bench: &Bench, settings: &Settings, partitions: i32) -> f
     rows / (ended - began).as_secs_f64()
 }
 
+/// Measures light traffic to many partitions of a broker whose writes are slow.
 async fn slow_writes(bench: &Bench, report: &mut Report) {
     let traffic = Traffic {
         topics: 1,
@@ -118,9 +132,11 @@ async fn slow_writes(bench: &Bench, report: &mut Report) {
         measured_seconds: variable("BENCH_SECONDS", 30),
     };
     let runs = measure_traffic(bench, "slow_writes", traffic).await;
-    report_traffic(report, "distant/slow-writes", &runs, None);
+    let reference_p99 = None;
+    report_traffic(report, "distant/slow-writes", &runs, reference_p99);
 }
 
+/// Measures the traffic of ten active topics, first alone and then among 1,000 topics of which the others are idle.
 async fn idle_topics(bench: &Bench, report: &mut Report) {
     let few = Traffic {
         topics: ACTIVE_TOPICS,
@@ -128,7 +144,7 @@ async fn idle_topics(bench: &Bench, report: &mut Report) {
         partitions: 6,
         events_per_second: variable("BENCH_RATE", 1000),
         warm_up_seconds: 20,
-        // This covers one round of the periodic topic lookups.
+        // A minute covers one round of the sink's periodic lookups of topic metadata.
         measured_seconds: variable("BENCH_SECONDS", 60),
     };
     let runs = measure_traffic(bench, "few_topics", few).await;
@@ -149,12 +165,15 @@ fn report_traffic(
     reference_p99: Option<f64>,
 ) {
     report.runs(&format!("{name}/p99"), "ms", reference_p99, runs, |run| run.p99_ms);
-    report.runs(&format!("{name}/backlog"), "events", None, runs, |run| run.backlog);
-    report.runs(&format!("{name}/producers"), "producers", None, runs, |run| run.producers);
+    report.record_absolute_median(&format!("{name}/backlog"), "events", runs, |run| run.backlog);
+    report.record_absolute_median(&format!("{name}/producers"), "producers", runs, |run| {
+        run.producers
+    });
     let limit = Some(MEMORY_LIMIT_OF_CHART_MIB);
     report.runs(&format!("{name}/peak"), "MiB", limit, runs, |run| run.peak_mib);
 }
 
+/// Creates `table` and the topics, and runs `traffic` as often as `BENCH_RUNS` says.
 async fn measure_traffic(bench: &Bench, table: &str, traffic: Traffic) -> Runs<TrafficResult> {
     bench.database.sql().run(&create_table(table)).await;
     let settings = settings_for(bench, table);
@@ -172,6 +191,7 @@ async fn measure_traffic(bench: &Bench, table: &str, traffic: Traffic) -> Runs<T
     runs
 }
 
+/// Runs `traffic` once, through a new relay with a new slot.
 async fn run_traffic(
     bench: &Bench,
     settings: &Settings,
@@ -197,24 +217,32 @@ async fn run_traffic(
     reached(&relay, DELIVERED, written as f64).await;
 
     let write = |seconds| {
-        write_to_topics(bench, table, traffic.active_topics, traffic.events_per_second, 1, seconds)
+        let events_per_transaction = 1;
+        write_to_topics(
+            bench,
+            table,
+            traffic.active_topics,
+            traffic.events_per_second,
+            events_per_transaction,
+            seconds,
+        )
     };
     written += write(traffic.warm_up_seconds).await;
-    consumer.say("begin");
+    consumer.begin_phase();
     written += write(traffic.measured_seconds).await;
     let backlog = written as f64 - relay.counter(DELIVERED, &[]).await;
     let producers = relay.metric("pgoutbox_kafka_producers", &[]).await.unwrap_or(1.0);
 
-    // The percentile must include the slowest events.
+    // Wait for the backlog, because the percentile must include the slowest events.
     reached(&relay, DELIVERED, written as f64).await;
     let peak_mib = relay.peak_memory() as f64 / (1024.0 * 1024.0);
     relay.terminate().await;
     drop_slot(bench, &slot).await;
-    let seen = last_phase(&consumer.finish().await);
-    TrafficResult { p99_ms: number(&seen, "p99"), backlog, producers, peak_mib }
+    let latencies = last_phase(&consumer.finish().await);
+    TrafficResult { p99_ms: number(&latencies, "p99"), backlog, producers, peak_mib }
 }
 
-/// The settings of a relay that reads `table`, and reaches the broker through the proxy.
+/// Returns the settings of a relay that reads `table`, and reaches the broker through the proxy.
 fn settings_for(bench: &Bench, table: &str) -> Settings {
     Settings::new(&bench.database, &Topics::new(&bench.kafka.elsewhere(), "distant"))
         .with("source.postgres.url", bench.database.admin_url())
@@ -222,7 +250,8 @@ fn settings_for(bench: &Bench, table: &str) -> Settings {
         .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]))
 }
 
-/// Runs `init --existing` for a new slot, and returns the settings that lead from it to `topics`.
+/// Runs `pgoutbox init`, and returns the settings of a relay that delivers from the new `slot` to `topics`. `existing` is
+/// `send` to backfill the table's rows, or `skip` to leave them out.
 fn initialize(
     bench: &Bench,
     settings: &Settings,
@@ -246,6 +275,7 @@ async fn create_topics(bench: &Bench, count: usize, partitions: i32) -> Topics {
     topics
 }
 
+/// Creates the topics with these `numbers`, and waits until the last one is usable.
 async fn add_topics(topics: &Topics, numbers: Range<usize>, partitions: i32) {
     let names = topic_names(topics, numbers);
     let Some(last) = names.last() else { return };
@@ -265,7 +295,7 @@ async fn add_topics(topics: &Topics, numbers: Range<usize>, partitions: i32) {
     .await;
 }
 
-/// The names follow the aggregate types of [`write_to_topics`].
+/// Returns the topics of the aggregate types that [`write_to_topics`] writes: `bench`, `bench1` and so on.
 fn topic_names(topics: &Topics, numbers: Range<usize>) -> Vec<String> {
     let name = |number: usize| match number {
         0 => topics.name("bench"),

@@ -1,22 +1,27 @@
-//! How fast a slot's contents are drained.
+//! Measures how fast the relay drains a backlog from a slot, with `pg_recvlogical` as the reference. These are the
+//! benchmarks `null/…`, `null-unix/…` and `kafka/…`, and several others reuse [`run_relay`] and [`relay_settings`].
+//!
+//! A [`Workload`] is a table of rows and a slot that precedes them. Each run reads its own copy of that slot.
 
 use std::process::Stdio;
 use std::time::Instant;
 
 use serde_json::json;
 
-use crate::load::{Bench, Workload};
+use crate::load::{Bench, Workload, create_topic};
 use crate::report::{Report, median};
 use crate::run::{Runs, copy_slot, drop_slot, new_slot, reached};
 use crate::support::{Relay, Settings, Topics, postgres_client};
 use crate::usage::{self, Meter};
 
+/// How the reader connects to PostgreSQL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Socket {
     Tcp,
     Unix,
 }
 
+/// The relay's sink. The `null` sink discards its events.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
     Null,
@@ -27,15 +32,18 @@ pub(crate) enum Target {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
     Slot,
-    /// In the table, since they were there before the slot.
+    /// The rows are older than the slot, so the relay backfills them.
     Table,
 }
 
-/// Rows that were sent: a drained copy of a slot, or a table.
+/// The measurements of one drain.
 pub(crate) struct Run {
     pub(crate) rows_a_second: f64,
-    /// CPU seconds of the reader, of its connection to the server, of the broker.
-    pub(crate) cpu: [f64; 3],
+    /// The CPU time of the relay or of `pg_recvlogical`.
+    pub(crate) reader_cpu_seconds: f64,
+    /// The CPU time of the PostgreSQL processes that serve the reader.
+    pub(crate) server_cpu_seconds: f64,
+    broker_cpu_seconds: f64,
     pub(crate) peak_memory: f64,
 }
 
@@ -50,6 +58,7 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
 }
 
+/// Drains the workload alternately with `pg_recvlogical` and with the relay. `targets` has each sink's name in the report.
 async fn compare(
     bench: &Bench,
     report: &mut Report,
@@ -62,6 +71,7 @@ async fn compare(
     if targets.is_empty() {
         return;
     }
+
     let mut reference = Runs::none();
     let mut runs: Vec<Runs<Run>> = targets.iter().map(|_| Runs::none()).collect();
     for _ in 0..bench.runs {
@@ -75,40 +85,54 @@ async fn compare(
                 .await;
         }
     }
-    let unit = if socket == Socket::Tcp { "pg_recvlogical" } else { "pg_recvlogical-unix" };
-    let received = median(reference.new.iter().map(|run| run.rows_a_second).collect());
-    figures(bench, report, &name(unit), None, &reference, &["reader", "walsender"]);
+
+    let reference_name =
+        if socket == Socket::Tcp { "pg_recvlogical" } else { "pg_recvlogical-unix" };
+    let reference_rate = median(reference.new.iter().map(|run| run.rows_a_second).collect());
+    figures(bench, report, &name(reference_name), None, &reference, &["reader", "walsender"]);
     for (index, (kind, target)) in targets.iter().enumerate() {
-        let parts: &[&str] = match target {
+        let cpu_labels: &[&str] = match target {
             Target::Null => &["relay", "walsender"],
             Target::Kafka => &["relay", "walsender", "broker"],
         };
-        figures(bench, report, &name(kind), Some(received), &runs[index], parts);
-        let peak = |run: &Run| run.peak_memory / (1024.0 * 1024.0);
-        report.runs(&format!("{}/peak", name(kind)), "MiB", None, &runs[index], peak);
+        figures(bench, report, &name(kind), Some(reference_rate), &runs[index], cpu_labels);
+        let peak_mib = |run: &Run| run.peak_memory / (1024.0 * 1024.0);
+        report.record_absolute_median(
+            &format!("{}/peak", name(kind)),
+            "MiB",
+            &runs[index],
+            peak_mib,
+        );
     }
 }
 
+/// Reports the median rate of `runs`, and their CPU time per million rows. `cpu_labels` has the names under which to
+/// report the reader, PostgreSQL and, optionally, the broker.
 pub(crate) fn figures(
     bench: &Bench,
     report: &mut Report,
     name: &str,
     reference: Option<f64>,
     runs: &Runs<Run>,
-    parts: &[&str],
+    cpu_labels: &[&str],
 ) {
     report.runs(name, "rows/s", reference, runs, |run| run.rows_a_second);
     let millions = bench.rows as f64 / 1e6;
-    for (index, part) in parts.iter().enumerate() {
-        let used = |run: &Run| run.cpu[index] / millions;
-        report.runs(&format!("{name}/cpu/{part}"), "s/million", None, runs, used);
+    for (index, label) in cpu_labels.iter().enumerate() {
+        let used = |run: &Run| {
+            let cpu_seconds =
+                [run.reader_cpu_seconds, run.server_cpu_seconds, run.broker_cpu_seconds];
+            cpu_seconds[index] / millions
+        };
+        report.record_absolute_median(&format!("{name}/cpu/{label}"), "s/million", runs, used);
     }
 }
 
+/// Drains the workload with `pg_recvlogical`. No broker is involved and memory is not measured, so both are reported as 0.
 pub(crate) async fn receive(bench: &Bench, workload: &Workload, socket: Socket) -> Run {
     let slot = copy_slot(bench, &workload.slot).await;
     let walsender = Meter::start("walsender".to_owned());
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut child = postgres_client("pg_recvlogical")
         .args(["-d", &url(bench, socket), "-S", &slot, "--start", "--no-loop", "-f", "/dev/null"])
         .args(["-E", &workload.end, "-o", "proto_version=1"])
@@ -119,47 +143,66 @@ pub(crate) async fn receive(bench: &Bench, workload: &Workload, socket: Socket) 
         .unwrap();
     let reader = Meter::start(format!("-S {slot}"));
     let status = tokio::task::spawn_blocking(move || child.wait().unwrap()).await.unwrap();
-    let took = begun.elapsed();
+    let took = started_at.elapsed();
     assert!(status.success(), "pg_recvlogical: {status}");
-    let cpu = [reader.finish(), walsender.finish(), 0.0];
+
+    let reader_cpu_seconds = reader.finish();
+    let server_cpu_seconds = walsender.finish();
     drop_slot(bench, &slot).await;
-    Run { rows_a_second: bench.rows as f64 / took.as_secs_f64(), cpu, peak_memory: 0.0 }
+    Run {
+        rows_a_second: bench.rows as f64 / took.as_secs_f64(),
+        reader_cpu_seconds,
+        server_cpu_seconds,
+        broker_cpu_seconds: 0.0,
+        peak_memory: 0.0,
+    }
 }
 
+/// Drains the workload with a new relay, and times it from its connection to its last delivery.
 pub(crate) async fn relay(
     bench: &Bench,
     workload: &Workload,
     settings: &Settings,
-    place: Place,
+    row_source: Place,
 ) -> Run {
-    let (slot, existing, server) = match place {
+    let (slot, existing_rows_policy, server_process_pattern) = match row_source {
         Place::Slot => (copy_slot(bench, &workload.slot).await, "skip", "walsender".to_owned()),
         Place::Table => {
-            let server = format!("postgres: postgres {}", bench.database.name());
-            (new_slot(), "send", server)
+            let server_process_pattern = format!("postgres: postgres {}", bench.database.name());
+            (new_slot(), "send", server_process_pattern)
         }
     };
     let (settings, topics) = with_new_topic(bench, settings, &slot).await;
-    let arguments = ["--url", &bench.database.admin_url(), "--existing", existing];
-    let made = Relay::command(&settings, "init", &arguments);
-    assert!(made.status.success(), "{made:?}");
-    let server = Meter::start(server);
+    let arguments = ["--url", &bench.database.admin_url(), "--existing", existing_rows_policy];
+    let output = Relay::command(&settings, "init", &arguments);
+    assert!(output.status.success(), "{output:?}");
+
+    let server = Meter::start(server_process_pattern);
     let broker = Meter::start("kafka.Kafka".to_owned());
     let mut relay = Relay::start(&settings);
     let rows = bench.rows as f64;
-    // What a start costs is a figure of its own (`start`).
-    let begun = reached(&relay, "pgoutbox_source_connected", 1.0).await;
+    // Startup is excluded, because the benchmark `start` measures it.
+    let started_at = reached(&relay, "pgoutbox_source_connected", 1.0).await;
     let ended = reached(&relay, "pgoutbox_events_delivered_total", rows).await;
-    let took = ended - begun;
-    let used = usage::cpu_seconds(relay.pid()).unwrap();
-    let cpu = [used, server.finish(), broker.finish()];
+    let took = ended - started_at;
+
+    let reader_cpu_seconds = usage::cpu_seconds(relay.pid()).unwrap();
+    let server_cpu_seconds = server.finish();
+    let broker_cpu_seconds = broker.finish();
     let peak_memory = relay.peak_memory() as f64;
     relay.terminate().await;
     drop_slot(bench, &slot).await;
     topics.delete("bench").await;
-    Run { rows_a_second: rows / took.as_secs_f64(), cpu, peak_memory }
+    Run {
+        rows_a_second: rows / took.as_secs_f64(),
+        reader_cpu_seconds,
+        server_cpu_seconds,
+        broker_cpu_seconds,
+        peak_memory,
+    }
 }
 
+/// Returns the settings of a relay that reads the workload's table. [`with_new_topic`] adds the slot and topic of a run.
 pub(crate) fn settings(
     bench: &Bench,
     workload: &Workload,
@@ -179,7 +222,7 @@ pub(crate) fn settings(
     }
 }
 
-/// As the administrator, so that nothing has to be granted.
+/// Returns the administrator's connection URL, so that no privileges have to be granted.
 fn url(bench: &Bench, socket: Socket) -> String {
     let url = bench.database.admin_url();
     match socket {
@@ -191,14 +234,14 @@ fn url(bench: &Bench, socket: Socket) -> String {
     }
 }
 
-/// The settings for a run from `slot` to an empty topic.
+/// Creates an empty topic, and returns it with the settings of a relay that delivers from `slot` to it.
 pub(crate) async fn with_new_topic(
     bench: &Bench,
     settings: &Settings,
     slot: &str,
 ) -> (Settings, Topics) {
     let topics = Topics::new(&bench.kafka.brokers(), "bench");
-    topics.create("bench", 6, 1, &[]).await;
+    create_topic(&topics, "bench").await;
     let settings = settings.clone().with("source.postgres.slot", slot);
     (settings.with("routes.0.topic", topics.name("${aggregate_type}")), topics)
 }

@@ -1,4 +1,5 @@
-//! How long two replicas take to repair a gap in a large table that has no index on its order column.
+//! Measures how long a relay with two instances takes to backfill the gap after a lost slot, in a large table that has no
+//! index on its order column. The reference is one sequential scan plus the delivery of the same rows from the slot.
 
 use std::time::Instant;
 
@@ -8,77 +9,97 @@ use crate::report::{Report, median};
 use crate::run::{Runs, drop_slot, new_slot};
 use crate::support::{Relay, Settings, wait_while_moving};
 
+const ROWS_PER_TRANSACTION: u32 = 1000;
+/// The name of the benchmark, its table and its publication.
 const NAME: &str = "gap";
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants(NAME) {
         return;
     }
+
     let sql = bench.database.sql();
-    let (kept, gap) = (bench.rows * 29 / 10, bench.rows / 10);
+    // Together, these are three times `BENCH_ROWS`.
+    let old_rows = bench.rows * 29 / 10;
+    let gap_rows = bench.rows / 10;
     sql.run(&create_table_with(NAME, SNAPSHOTS)).await;
-    sql.run(&insert_with(NAME, kept, 1000, PAYLOAD)).await;
+    sql.run(&insert_with(NAME, old_rows, ROWS_PER_TRANSACTION, PAYLOAD)).await;
     sql.run("CREATE PUBLICATION gap FOR TABLE gap WITH (publish = 'insert')").await;
     let name = NAME.to_owned();
-    let (slot, end) = Default::default();
-    let workload = Workload { size: 1000, table: name.clone(), publication: name, slot, end };
+    // The settings need only the table and the publication, because each run creates its own slot.
+    let workload = Workload {
+        size: ROWS_PER_TRANSACTION,
+        table: name.clone(),
+        publication: name,
+        slot: String::new(),
+        end: String::new(),
+    };
     let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
+
     let mut scans = Vec::new();
     let mut deliveries = Vec::new();
     let mut repairs = Runs::none();
     for _ in 0..bench.runs {
-        deliveries.push(run(bench, &settings, gap, Place::Slot).await.seconds);
-        repairs.measure(&settings, async |it| run(bench, it, gap, Place::Table).await).await;
+        deliveries.push(run(bench, &settings, gap_rows, Place::Slot).await.seconds);
+        repairs
+            .measure(&settings, async |build| run(bench, build, gap_rows, Place::Table).await)
+            .await;
         scans.push(repairs.new.last().unwrap().scan_seconds);
     }
+
     let scan = median(scans);
     let delivery = median(deliveries);
-    report.figure("gap/scan", scan, "s", None);
-    report.figure("gap/delivery", delivery, "s", None);
+    report.record_absolute("gap/scan", scan, "s");
+    report.record_absolute("gap/delivery", delivery, "s");
     report.runs("gap/repair", "s", Some(scan + delivery), &repairs, |run| run.seconds);
 }
 
 struct Run {
-    /// From the start of both replicas to the last delivery.
+    /// The time from the start of both instances to the last delivery.
     seconds: f64,
-    /// One sequential scan that finds the same rows.
+    /// The time of one sequential scan that finds the same rows.
     scan_seconds: f64,
 }
 
-/// Writes `gap` rows while no relay runs, and delivers them from the slot or, after its loss, from the table.
-async fn run(bench: &Bench, settings: &Settings, gap: u64, place: Place) -> Run {
+/// Writes `gap_rows` rows while no relay runs, and delivers them from the slot or, after its loss, from the table.
+async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: Place) -> Run {
     let sql = bench.database.sql();
     let slot = new_slot();
     let (settings, topics) = drain::with_new_topic(bench, settings, &slot).await;
     Relay::follow(&settings, "pgoutbox init --existing skip --share-publication");
-    let last = sql.value("SELECT max(seq) FROM gap").await.unwrap();
-    sql.run(&insert_with(NAME, gap, 1000, PAYLOAD)).await;
+    let last_old_seq = sql.value("SELECT max(seq) FROM gap").await.unwrap();
+    sql.run(&insert_with(NAME, gap_rows, ROWS_PER_TRANSACTION, PAYLOAD)).await;
     sql.run("VACUUM ANALYZE gap").await;
+
     let began = Instant::now();
-    sql.run(&format!("SELECT count(*) FROM gap WHERE seq > {last}")).await;
+    sql.run(&format!("SELECT count(*) FROM gap WHERE seq > {last_old_seq}")).await;
     let scan_seconds = began.elapsed().as_secs_f64();
-    if place == Place::Table {
+
+    if row_source == Place::Table {
         drop_slot(bench, &slot).await;
         Relay::follow(&settings, "pgoutbox recover");
     }
+
     let began = Instant::now();
-    let replicas =
+    let instances =
         [settings.clone(), settings.clone().with_free_http_port()].map(|it| Relay::start(&it));
     wait_while_moving("the gap to be delivered", async || {
         let mut delivered = 0.0;
-        for replica in &replicas {
+        for instance in &instances {
             delivered +=
-                replica.metric("pgoutbox_events_delivered_total", &[]).await.unwrap_or(0.0);
+                instance.metric("pgoutbox_events_delivered_total", &[]).await.unwrap_or(0.0);
         }
-        if delivered >= gap as f64 { Ok(()) } else { Err(delivered) }
+        // The wait continues for as long as the value in `Err` keeps changing.
+        if delivered >= gap_rows as f64 { Ok(()) } else { Err(delivered) }
     })
     .await;
     let seconds = began.elapsed().as_secs_f64();
-    for mut replica in replicas {
-        replica.terminate().await;
+
+    for mut instance in instances {
+        instance.terminate().await;
     }
     Relay::follow(&settings, "pgoutbox drop --force");
-    sql.run(&format!("DELETE FROM gap WHERE seq > {last}")).await;
+    sql.run(&format!("DELETE FROM gap WHERE seq > {last_old_seq}")).await;
     topics.delete("bench").await;
     Run { seconds, scan_seconds }
 }

@@ -1,42 +1,52 @@
-//! The servers, and the rows that stand in slots.
+//! Starts the PostgreSQL server and the Kafka broker that most benchmarks share, and provides the SQL that creates and
+//! fills their outbox tables.
 
 use crate::common::namespace::Namespace;
-use crate::support::{Cluster, Database, KafkaOptions, PrivateKafka, PrivatePostgres, Server, Sql};
+use crate::support::{
+    Cluster, Database, KafkaOptions, PrivateKafka, PrivatePostgres, Server, Sql, Topics,
+};
 
-/// Rows a transaction.
+/// The partition count of the topics that [`create_topic`] creates.
+pub(crate) const TOPIC_PARTITIONS: i32 = 6;
+
+/// The rows per transaction of each backlog in [`Bench::workloads`].
 pub(crate) const SIZES: [u32; 3] = [1, 10, 1000];
 
-/// Everything that figures are measured on.
+/// The shared servers, and the parameters that the environment sets for all benchmarks.
 pub(crate) struct Bench {
     pub(crate) postgres: PrivatePostgres,
     pub(crate) kafka: PrivateKafka,
     pub(crate) database: Database,
     pub(crate) version: String,
+    /// The number of rows in a backlog, from `BENCH_ROWS`.
     pub(crate) rows: u64,
+    /// How often each measurement is repeated, from `BENCH_RUNS`.
     pub(crate) runs: usize,
-    /// librdkafka's properties to try.
+    /// The names and values of additional librdkafka properties, from `BENCH_PROPERTIES`.
     pub(crate) properties: Vec<(String, String)>,
+    /// The backlogs that were written at the start, if any.
     pub(crate) workloads: Vec<Workload>,
 }
 
-/// Rows in transactions of one size, and where they stand in the WAL.
+/// A backlog: the committed rows of one table, and the part of the WAL that has them.
 pub(crate) struct Workload {
     pub(crate) size: u32,
     pub(crate) table: String,
     pub(crate) publication: String,
     /// A slot whose position is before the first row.
     pub(crate) slot: String,
-    /// After the last row.
+    /// The LSN after the last row.
     pub(crate) end: String,
 }
 
 impl Bench {
-    /// `drains`: with rows that stand in slots, which take their time.
-    pub(crate) async fn start(drains: bool) -> Self {
-        Self::start_behind(None, drains).await
+    /// Starts the servers. With `writes_backlogs`, it also writes [`Self::workloads`], which is slow.
+    pub(crate) async fn start(writes_backlogs: bool) -> Self {
+        Self::start_behind(None, writes_backlogs).await
     }
 
-    pub(crate) async fn start_behind(namespace: Option<Namespace>, drains: bool) -> Self {
+    /// Starts the servers like [`Self::start`], with PostgreSQL in the network `namespace` if there is one.
+    pub(crate) async fn start_behind(namespace: Option<Namespace>, writes_backlogs: bool) -> Self {
         let server = match std::env::var("BENCH_SERVER").as_deref() {
             Ok("oldest") => Server::Oldest,
             _ => Server::Newest,
@@ -52,83 +62,110 @@ impl Bench {
         let kafka = PrivateKafka::start(&options).await;
         let database = Database::create_on(&postgres.cluster(), "bench").await;
         let version = database.sql().value("SELECT version()").await.unwrap();
-        let rows = variable("BENCH_ROWS", 1_000_000);
-        let runs = variable("BENCH_RUNS", 3);
+        // The rest of the text names the platform and the compiler.
         let version = version.split(" on ").next().unwrap_or_default().to_owned();
-        let runs = usize::try_from(runs).unwrap();
+
+        let rows = variable("BENCH_ROWS", 1_000_000);
+        let runs = usize::try_from(variable("BENCH_RUNS", 3)).unwrap();
         let properties = std::env::var("BENCH_PROPERTIES").unwrap_or_default();
         let properties = properties.split(',').filter_map(|pair| pair.split_once('='));
-        let properties = properties.map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
+        let properties =
+            properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+
         let workloads = Vec::new();
         let mut bench =
             Self { postgres, kafka, database, version, rows, runs, properties, workloads };
-        for size in SIZES.into_iter().filter(|_| drains) {
-            let workload = bench.write(&format!("outbox_{size}"), size, "").await;
-            bench.workloads.push(workload);
+        if writes_backlogs {
+            for size in SIZES {
+                let workload = bench.write(&format!("outbox_{size}"), size, "").await;
+                bench.workloads.push(workload);
+            }
         }
         bench
     }
 
-    /// Fills a new table with `more` columns than the usual ones.
-    pub(crate) async fn write(&self, table: &str, size: u32, more: &str) -> Workload {
+    /// Creates `table` with a publication and a slot, and then writes [`Self::rows`] rows to it.
+    pub(crate) async fn write(
+        &self,
+        table: &str,
+        rows_per_transaction: u32,
+        extra_columns: &str,
+    ) -> Workload {
         let sql = self.database.sql();
         let slot = format!("{table}_base");
-        sql.run(&create_table_with(table, more)).await;
+        sql.run(&create_table_with(table, extra_columns)).await;
         create_slot(sql, table, &slot).await;
-        sql.run(&insert_with(table, self.rows, size, PAYLOAD)).await;
+        sql.run(&insert_with(table, self.rows, rows_per_transaction, PAYLOAD)).await;
         let end = sql.value("SELECT pg_current_wal_insert_lsn()").await.unwrap();
-        Workload { size, table: table.to_owned(), publication: table.to_owned(), slot, end }
+        Workload {
+            size: rows_per_transaction,
+            table: table.to_owned(),
+            publication: table.to_owned(),
+            slot,
+            end,
+        }
     }
 }
 
-/// Debezium's column roles under our names; a payload of about 400 bytes.
+/// Creates the topic for `aggregate_type` on a single broker.
+pub(crate) async fn create_topic(topics: &Topics, aggregate_type: &str) {
+    let replication_factor = 1;
+    topics.create(aggregate_type, TOPIC_PARTITIONS, replication_factor, &[]).await;
+}
+
+/// Returns the SQL that creates an outbox table with the columns of Debezium's outbox, under pgoutbox's default names.
 pub(crate) fn create_table(table: &str) -> String {
     create_table_with(table, "")
 }
 
-/// The same with `more` columns, such as [`SNAPSHOTS`].
-pub(crate) fn create_table_with(table: &str, more: &str) -> String {
+/// Returns the SQL that creates an outbox table with `extra_columns`, which is empty or begins with a comma.
+pub(crate) fn create_table_with(table: &str, extra_columns: &str) -> String {
     format!(
         "CREATE TABLE {table} (id uuid PRIMARY KEY, aggregate_type text NOT NULL,
            aggregate_id text NOT NULL, event_type text NOT NULL, payload jsonb,
-           created_at timestamptz NOT NULL DEFAULT now(){more})"
+           created_at timestamptz NOT NULL DEFAULT now(){extra_columns})"
     )
 }
 
-/// The columns of `init --create-table` that tell which rows are new.
+/// The columns that `init --create-table` adds, by which the relay orders rows and finds the new ones.
 pub(crate) const SNAPSHOTS: &str = ", seq bigint GENERATED BY DEFAULT AS IDENTITY,
            xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
-/// What other pollers have for that.
+/// The column by which a conventional poller finds the new rows.
 pub(crate) const MARKS: &str = ", processed_at timestamptz";
 
-/// A publication of `table` under its name, and then a slot: one statement each, since a slot cannot be
-/// made in a transaction that has written.
+/// Creates a publication that is named after `table`, and then `slot`. These are separate statements, because a
+/// transaction that has written cannot create a slot.
 pub(crate) async fn create_slot(sql: &Sql, table: &str, slot: &str) {
     sql.run(&format!("CREATE PUBLICATION {table} FOR TABLE {table} WITH (publish = 'insert')"))
         .await;
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await;
 }
 
-/// A statement that writes `rows` in transactions of `size`. `payload` is an expression of the row's number `n`.
-pub(crate) fn insert_with(table: &str, rows: u64, size: u32, payload: &str) -> String {
+/// Returns the SQL that commits `rows` events with 10,000 keys. `payload` is an SQL expression of the row's number `n`.
+pub(crate) fn insert_with(
+    table: &str,
+    rows: u64,
+    rows_per_transaction: u32,
+    payload: &str,
+) -> String {
     format!(
         "DO $$ BEGIN
            FOR i IN 0..{} LOOP
              INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
              SELECT gen_random_uuid(), 'bench', (n % 10000)::text, 'Happened', {payload}
-             FROM generate_series(i * {size} + 1, (i + 1) * {size}) AS n;
+             FROM generate_series(i * {rows_per_transaction} + 1, (i + 1) * {rows_per_transaction}) AS n;
              COMMIT;
            END LOOP;
          END $$",
-        rows / u64::from(size) - 1
+        rows / u64::from(rows_per_transaction) - 1
     )
 }
 
-/// About 400 bytes as text, made of `n`.
+/// An SQL expression for a payload of about 400 bytes, which it derives from the row's number `n`.
 pub(crate) const PAYLOAD: &str =
     "jsonb_build_object('n', n, 'text', repeat(md5(n::text), 11), 'price', n * 1.25)";
 
-/// A number from the environment.
+/// Returns the environment variable `name`, or `default` if it is unset or not a number.
 pub(crate) fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }

@@ -1,4 +1,4 @@
-//! The relay's CPU per event with 1,000 tables and 200 routes, relative to one table and one route.
+//! Measures the relay's CPU time per event with 1,000 tables and 200 routes, relative to one table and one route.
 
 use serde_json::{Value, json};
 
@@ -14,30 +14,42 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants_some("tables") {
         return;
     }
+
+    // Each case is a backlog and a number of routes.
     let cases = [(write(bench, "one", 1).await, 1), (write(bench, "many", TABLES).await, ROUTES)];
     let mut runs = [Runs::none(), Runs::none()];
     for _ in 0..bench.runs {
-        for ((workload, routes), runs) in cases.iter().zip(&mut runs) {
+        for ((workload, route_count), runs) in cases.iter().zip(&mut runs) {
             let route =
                 |n| json!({"match": {"event_type": format!("Type{n}")}, "topic": format!("t{n}")});
-            let routes: Value = (1..*routes).map(route).chain([json!({"topic": "t0"})]).collect();
+            // The last route has no condition, and takes the remaining events.
+            let routes: Value =
+                (1..*route_count).map(route).chain([json!({"topic": "t0"})]).collect();
             let settings = drain::settings(bench, workload, Socket::Tcp, Target::Null)
                 .with("source.postgres.tables", json!([format!("{}.outbox_*", workload.table)]))
                 .with("routes", routes);
-            runs.measure(&settings, async |it| {
-                drain::relay(bench, workload, it, Place::Slot).await
+            runs.measure(&settings, async |build| {
+                drain::relay(bench, workload, build, Place::Slot).await
             })
             .await;
         }
     }
-    let micros = |run: &Run| run.cpu[0] * 1e6 / bench.rows as f64;
+
+    let cpu_micros_per_event = |run: &Run| run.reader_cpu_seconds * 1e6 / bench.rows as f64;
     let [one, many] = &runs;
-    report.runs("tables/1/cpu", "µs/event", None, one, micros);
-    let reference = median(one.new.iter().map(micros).collect());
-    report.runs(&format!("tables/{TABLES}/cpu"), "µs/event", Some(reference), many, micros);
+    report.record_absolute_median("tables/1/cpu", "µs/event", one, cpu_micros_per_event);
+    let reference = median(one.new.iter().map(cpu_micros_per_event).collect());
+    report.runs(
+        &format!("tables/{TABLES}/cpu"),
+        "µs/event",
+        Some(reference),
+        many,
+        cpu_micros_per_event,
+    );
 }
 
 /// Fills the tables of a new schema in rotation, so that consecutive events differ in table and type.
+/// The result's `table` is the name of the schema, which its publication and slot have too.
 async fn write(bench: &Bench, schema: &str, tables: u64) -> Workload {
     let sql = bench.database.sql();
     sql.run(&format!("CREATE SCHEMA {schema}")).await;
@@ -47,6 +59,8 @@ async fn write(bench: &Bench, schema: &str, tables: u64) -> Workload {
     let publication = format!("CREATE PUBLICATION {schema} FOR TABLES IN SCHEMA {schema}");
     sql.run(&format!("{publication} WITH (publish = 'insert')")).await;
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{schema}', 'pgoutput')")).await;
+
+    // Row `n` goes to table `n % tables` with the event type `n % ROUTES`, in transactions of ten rows.
     sql.run(&format!(
         "DO $$ BEGIN FOR n IN 1..{} LOOP
            EXECUTE format($insert$INSERT INTO {schema}.outbox_%s SELECT gen_random_uuid(), 'bench',

@@ -1,4 +1,4 @@
-//! Most memory in the situations that fill it: one huge transaction, and a broker that hangs.
+//! Measures the relay's peak memory in two situations that fill its window: one huge transaction, and a hanging broker.
 
 use std::time::{Duration, Instant};
 
@@ -13,29 +13,32 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
         peak(bench, report, "memory/transaction", "one_transaction", Duration::ZERO).await;
     }
     if report.wants("memory/broker-stopped") {
-        let stopped = Duration::from_secs(60);
-        peak(bench, report, "memory/broker-stopped", "broker_stopped", stopped).await;
+        let broker_hang = Duration::from_secs(60);
+        peak(bench, report, "memory/broker-stopped", "broker_stopped", broker_hang).await;
     }
 }
 
-/// Writes all rows in one transaction while the broker hangs for `stopped`.
-async fn peak(bench: &Bench, report: &mut Report, name: &str, table: &str, stopped: Duration) {
+/// Creates `table`, and reports the peak memory of one run under `name`.
+async fn peak(bench: &Bench, report: &mut Report, name: &str, table: &str, broker_hang: Duration) {
     let (_topics, settings) = scene(bench, table).await;
     let mut runs = Runs::none();
-    let run = async |settings: &Settings| fill(bench, settings, table, stopped).await;
+    let run = async |settings: &Settings| fill(bench, settings, table, broker_hang).await;
     runs.measure(&settings, run).await;
-    report.runs(name, "MiB", None, &runs, |peak| *peak);
+    report.record_absolute_median(name, "MiB", &runs, |peak| *peak);
     let sql = bench.database.sql();
     sql.run(&format!("SELECT pg_drop_replication_slot('{table}'); DROP TABLE {table}")).await;
 }
 
-/// The relay's peak in MiB.
-async fn fill(bench: &Bench, settings: &Settings, table: &str, stopped: Duration) -> f64 {
+/// Writes all rows in one transaction while the broker is suspended for `broker_hang`, which may be zero. Returns the
+/// relay's peak memory in MiB once it has delivered them.
+async fn fill(bench: &Bench, settings: &Settings, table: &str, broker_hang: Duration) -> f64 {
     let mut relay = Relay::streaming(settings).await;
-    if !stopped.is_zero() {
-        bench.kafka.signal(0, "STOP");
+    let broker_index = 0;
+    if !broker_hang.is_zero() {
+        bench.kafka.signal(broker_index, "STOP");
     }
-    let begun = Instant::now();
+
+    let started_at = Instant::now();
     let insert = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
          SELECT gen_random_uuid(), 'bench', (n % 10000)::text, 'Happened', {PAYLOAD}
@@ -43,10 +46,11 @@ async fn fill(bench: &Bench, settings: &Settings, table: &str, stopped: Duration
         bench.rows
     );
     bench.database.sql().run(&insert).await;
-    tokio::time::sleep(stopped.saturating_sub(begun.elapsed())).await;
-    if !stopped.is_zero() {
-        bench.kafka.signal(0, "CONT");
+    tokio::time::sleep(broker_hang.saturating_sub(started_at.elapsed())).await;
+    if !broker_hang.is_zero() {
+        bench.kafka.signal(broker_index, "CONT");
     }
+
     let rows = bench.rows as f64;
     reached(&relay, "pgoutbox_events_delivered_total", rows).await;
     let peak = relay.peak_memory() as f64 / (1024.0 * 1024.0);

@@ -1,6 +1,8 @@
-//! `make bench-outage`: what a broker outage costs the database, and how delivery resumes. `BENCH_SECONDS` is its length.
+//! Runs `make bench-outage`, which measures what a broker outage costs the database, and how fast delivery resumes.
+//! `BENCH_SECONDS` sets the length of the outage in `outage/wal/…`.
 //!
-//! Each scenario has its own servers, and ends by checking that no event was lost or overtaken.
+//! Each scenario has its own servers, and ends by checking that no event was lost or overtaken. Its load comes from
+//! `fixture.write(events, keys, unrelated_wal_bytes)`, which commits the events and then writes other WAL.
 
 #[path = "outage/plot.rs"]
 mod plot;
@@ -21,103 +23,121 @@ use crate::support::{
 
 const MIB: u64 = 1 << 20;
 const RETAINED: &str = "SELECT pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots";
-/// The budget plus two minutes of WAL, in MiB.
+/// The most WAL that the slot should retain: the budget of 128 MiB, plus two minutes at 2 MiB/s.
 const TARGET: f64 = 368.0;
+const TARGET_DRAIN_SECONDS: f64 = 120.0;
+const TARGET_RECOVERY_SECONDS: f64 = 60.0;
+const NO_UNRELATED_WAL: u64 = 0;
+/// A number of keys that is so large that every event has its own.
+const UNIQUE_KEYS: u64 = 1 << 40;
 
 pub(crate) async fn all(report: &mut Report) {
     let names = ["debezium", "kafka", "rabbitmq", "webhook"].into_iter();
     let names = Vec::from_iter(names.filter(|it| report.wants(&format!("outage/wal/{it}"))));
-    // They mostly wait, so they run concurrently. Each has a thread, because the relay's commands block.
+    // These scenarios mostly wait, so they run concurrently. Each has a thread, because running a `pgoutbox` command blocks.
     let spawn = |name| spawn_blocking(move || Handle::current().block_on(retained_wal(name)));
+    let results = try_join_all(names.iter().copied().map(spawn)).await.unwrap();
+
     let mut series = Vec::new();
-    for (name, (samples, alerts)) in
-        names.iter().zip(try_join_all(names.iter().copied().map(spawn)).await.unwrap())
-    {
+    for (name, (samples, [uninhibited_alerts, inhibited_alerts])) in names.iter().zip(results) {
         report.figure(
             &format!("outage/wal/{name}"),
             samples.iter().copied().fold(0.0, f64::max),
             "MiB",
             Some(TARGET),
         );
-        report.figure(
+        report.record_absolute(
             &format!("outage/wal/{name}/alerts"),
-            alerts[0].len() as f64,
+            uninhibited_alerts.len() as f64,
             "uninhibited",
-            None,
         );
-        report.note(&format!("uninhibited: {:?}; inhibited: {:?}", alerts[0], alerts[1]));
+        report
+            .note(&format!("uninhibited: {uninhibited_alerts:?}; inhibited: {inhibited_alerts:?}"));
         series.push((*name, samples));
     }
     if !series.is_empty() {
         std::fs::write("target/outage.svg", plot::svg(&series)).unwrap();
     }
+
     if report.wants("outage/only-events") {
-        let (with, without) =
+        let (with_budget, without_budget) =
             tokio::join!(Box::pin(only_events("16MiB")), Box::pin(only_events("off")));
-        report.figure("outage/only-events", with, "MiB", Some(without));
+        report.figure("outage/only-events", with_budget, "MiB", Some(without_budget));
     }
     if report.wants("outage/drain") {
-        report.figure("outage/drain", Box::pin(drain()).await, "s", Some(120.0));
+        report.figure("outage/drain", Box::pin(drain()).await, "s", Some(TARGET_DRAIN_SECONDS));
     }
     if report.wants("outage/recover") {
-        report.figure("outage/recover", Box::pin(recover()).await, "s", Some(60.0));
+        report.figure(
+            "outage/recover",
+            Box::pin(recover()).await,
+            "s",
+            Some(TARGET_RECOVERY_SECONDS),
+        );
     }
 }
 
-/// The retained WAL in MiB for each second of the outage, and the uninhibited and inhibited alerts at its end.
+/// Runs an outage with 20 events and 2 MiB of unrelated WAL per second. `name` is the relay's sink, or `debezium`.
+/// Returns the retained WAL in MiB for each second, and the uninhibited and inhibited alerts in Alertmanager at the end.
 async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
-    let (sink, window) = match name {
+    let (sink, window_events) = match name {
         "rabbitmq" => (OutageSink::rabbit().await, 15_000),
         "webhook" => (OutageSink::webhook().await, 500),
         _ => (OutageSink::kafka().await, 15_000),
     };
-    let mut scene = OutageScene::new(
+    let mut fixture = OutageScene::new(
         Server::Newest,
         sink,
-        json!({"wal_budget": "128MiB", "window": {"events": window}}),
+        json!({"wal_budget": "128MiB", "window": {"events": window_events}}),
     )
     .await;
     let alertmanager = PrivateAlertmanager::start().await;
-    let settings = scene.settings.clone().with("alerts.alertmanager", alertmanager.url());
+    let settings = fixture.settings.clone().with("alerts.alertmanager", alertmanager.url());
     let (mut relay, _connector) = match name {
-        "debezium" => (None, Some(debezium(&scene).await)),
+        "debezium" => (None, Some(debezium(&fixture).await)),
         _ => (Some(Relay::streaming(&settings).await), None),
     };
-    scene.write(20, 1000, 0).await;
+    let keys = 1000;
+    fixture.write(20, keys, NO_UNRELATED_WAL).await;
     sleep(Duration::from_secs(10)).await;
-    scene.sink.stop().await;
+
+    fixture.sink.stop().await;
     let seconds = variable("BENCH_SECONDS", 600);
     let mut ticks = interval(Duration::from_millis(250));
     let mut samples = Vec::new();
     for second in 0..seconds {
         for _ in 0..4 {
             ticks.tick().await;
-            scene.write(5, 1000, MIB / 2).await;
+            fixture.write(5, keys, MIB / 2).await;
         }
-        samples.push(scene.number(RETAINED).await as f64 / MIB as f64);
-        if let Some(relay) = relay.as_mut().filter(|_| second == seconds / 2) {
+        samples.push(fixture.number(RETAINED).await as f64 / MIB as f64);
+        // The relay crashes and restarts halfway through the outage.
+        if second == seconds / 2
+            && let Some(relay) = &mut relay
+        {
             relay.kill();
             *relay = Relay::start(&settings);
         }
     }
-    // `PgoutboxNothingDelivered` takes five minutes from the restart.
+
+    // The alert `PgoutboxNothingDelivered` fires five minutes after the restart, just as a default outage ends.
     sleep(Duration::from_secs(15)).await;
     let alerts = [alertmanager.names("active").await, alertmanager.names("suppressed").await];
-    scene.sink.start().await;
-    println!("# {name}: {} duplicates", scene.verify().await);
+    fixture.sink.start().await;
+    println!("# {name}: {} duplicates", fixture.verify().await);
     (samples, alerts)
 }
 
-/// Reads the slot that `init` has created.
-async fn debezium(scene: &OutageScene) -> KafkaConnect {
-    let OutageSink::Kafka(topics, _) = &scene.sink else { unreachable!() };
-    let url = scene.database.admin_url().parse::<tokio_postgres::Config>().unwrap();
-    let name = scene.database.name();
+/// Starts Debezium on the slot that `pgoutbox init` has created, and waits until it streams.
+async fn debezium(fixture: &OutageScene) -> KafkaConnect {
+    let OutageSink::Kafka(topics, _) = &fixture.sink else { unreachable!() };
+    let url = fixture.database.admin_url().parse::<tokio_postgres::Config>().unwrap();
+    let name = fixture.database.name();
     let connector = json!({
         "name": name,
         "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
         "database.hostname": "127.0.0.1",
-        "database.port": scene.database.cluster().port().to_string(),
+        "database.port": fixture.database.cluster().port().to_string(),
         "database.user": url.get_user(),
         "database.password": String::from_utf8_lossy(url.get_password().unwrap()),
         "database.dbname": name,
@@ -136,91 +156,107 @@ async fn debezium(scene: &OutageScene) -> KafkaConnect {
         "transforms.outbox.table.field.event.key": "aggregate_id",
     });
     let worker = KafkaConnect::start(topics.brokers(), &[&connector]).await;
-    wait_until("Debezium to stream", async || scene.database.walsender().await).await;
+    wait_until("Debezium to stream", async || fixture.database.walsender().await).await;
     worker
 }
 
-/// Retained WAL plus the parking table in MiB, after 1,000 events/s for two minutes.
-async fn only_events(budget: &str) -> f64 {
-    let mut scene =
-        OutageScene::new(Server::Newest, OutageSink::kafka().await, json!({"wal_budget": budget}))
-            .await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.sink.stop().await;
+/// Runs an outage of two minutes with 1,000 events per second and no unrelated WAL. Returns the size of the retained WAL
+/// plus that of the table of parked events, in MiB.
+async fn only_events(wal_budget: &str) -> f64 {
+    let mut fixture = OutageScene::new(
+        Server::Newest,
+        OutageSink::kafka().await,
+        json!({"wal_budget": wal_budget}),
+    )
+    .await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+
+    fixture.sink.stop().await;
     let mut ticks = interval(Duration::from_millis(100));
     for _ in 0..1200 {
         ticks.tick().await;
-        scene.write(100, 10_000, 0).await;
+        fixture.write(100, 10_000, NO_UNRELATED_WAL).await;
     }
+
     let bytes =
-        scene.number(&format!("({RETAINED}) + pg_total_relation_size('pgoutbox.parked')")).await;
-    scene.sink.start().await;
-    scene.verify().await;
+        fixture.number(&format!("({RETAINED}) + pg_total_relation_size('pgoutbox.parked')")).await;
+    fixture.sink.start().await;
+    fixture.verify().await;
     bytes as f64 / MIB as f64
 }
 
-/// The seconds from Kafka's return until 100,000 parked keys are delivered, beside 100 new events/s.
+/// Returns the seconds from Kafka's return until 100,000 parked keys are delivered, while 100 new events/s arrive.
 async fn drain() -> f64 {
-    let mut scene = OutageScene::new(
+    let mut fixture = OutageScene::new(
         Server::Newest,
         OutageSink::kafka().await,
         json!({"wal_budget": "128MiB"}),
     )
     .await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.sink.stop().await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+
+    fixture.sink.stop().await;
+    // The relay parks only as much as a tenth of the outage's WAL, so each transaction needs enough unrelated WAL.
     for _ in 0..1000 {
-        scene.write(100, 1 << 40, MIB * 5 / 4).await;
+        fixture.write(100, UNIQUE_KEYS, MIB * 5 / 4).await;
     }
-    while scene.parked().await < 100_000 {
+    while fixture.parked().await < 100_000 {
         sleep(Duration::from_secs(1)).await;
     }
-    scene.sink.start().await;
+
+    fixture.sink.start().await;
     let began = Instant::now();
     let mut ticks = interval(Duration::from_millis(250));
-    while scene.number("SELECT 1 FROM pgoutbox.parked LIMIT 1").await > 0 {
+    while fixture.number("SELECT 1 FROM pgoutbox.parked LIMIT 1").await > 0 {
         ticks.tick().await;
-        scene.write(25, 1 << 40, 0).await;
+        fixture.write(25, UNIQUE_KEYS, NO_UNRELATED_WAL).await;
     }
     let seconds = began.elapsed().as_secs_f64();
-    scene.verify().await;
+    fixture.verify().await;
     seconds
 }
 
-/// The seconds from Kafka's return until everything is delivered, after the slot of two replicas was invalidated.
+/// Invalidates the slot of a relay with two instances during an outage. Returns the seconds from Kafka's return until
+/// every event is delivered.
 async fn recover() -> f64 {
     let source = json!({"wal_budget": "16MiB", "on_slot_lost": "recover"});
-    let mut scene = OutageScene::new(Server::Newest, OutageSink::kafka().await, source).await;
+    let mut fixture = OutageScene::new(Server::Newest, OutageSink::kafka().await, source).await;
     let mut relays = [
-        Relay::streaming(&scene.settings).await,
-        Relay::start(&scene.settings.clone().with_free_http_port()),
+        Relay::streaming(&fixture.settings).await,
+        Relay::start(&fixture.settings.clone().with_free_http_port()),
     ];
     relays[1].wait_state("standby").await;
-    scene.sink.stop().await;
-    scene.write(1000, 100, 0).await;
-    scene.write(0, 1, 32 * MIB).await;
-    wait_until("parked events", async || (scene.parked().await == 1000).then_some(())).await;
-    scene.write(1000, 100, 0).await;
-    scene.invalidate_slot().await;
-    scene.write(1000, 100, 0).await;
+
+    fixture.sink.stop().await;
+    // The first events are parked, because twice the WAL budget follows them.
+    let events = 1000;
+    let keys = 100;
+    fixture.write(events, keys, NO_UNRELATED_WAL).await;
+    fixture.write(0, 1, 32 * MIB).await;
+    wait_until("parked events", async || (fixture.parked().await == events).then_some(())).await;
+
+    // More events are committed just before and just after the slot is lost.
+    fixture.write(events, keys, NO_UNRELATED_WAL).await;
+    fixture.invalidate_slot().await;
+    fixture.write(events, keys, NO_UNRELATED_WAL).await;
     sleep(Duration::from_secs(20)).await;
-    scene.sink.start().await;
+
+    fixture.sink.start().await;
     let began = Instant::now();
-    scene.verify().await;
+    fixture.verify().await;
     let seconds = began.elapsed().as_secs_f64();
 
-    wait_until("the new slot", async || scene.database.walsender().await).await;
-    scene.database.drop_slots().await;
+    // Only one instance may have recovered the slot, and neither may recreate a slot that was dropped.
+    wait_until("the new slot", async || fixture.database.walsender().await).await;
+    fixture.database.drop_slots().await;
     for relay in &mut relays {
         relay.wait_for_log(&["no longer exists"]).await;
     }
-    assert_eq!(
-        relays
-            .iter()
-            .map(|it| it.log().matches("recovering the invalidated slot").count())
-            .sum::<usize>(),
-        1
-    );
-    assert_eq!(scene.number("SELECT count(*) FROM pg_replication_slots").await, 0);
+    let recoveries: usize = relays
+        .iter()
+        .map(|relay| relay.log().matches("recovering the invalidated slot").count())
+        .sum();
+    assert_eq!(recoveries, 1);
+    assert_eq!(fixture.number("SELECT count(*) FROM pg_replication_slots").await, 0);
     seconds
 }

@@ -1,4 +1,5 @@
-//! CPU and latency from commit to consumer at a constant rate.
+//! Measures CPU usage and the latency from commit to consumer at a constant rate, for each *contender*, a program in
+//! `make compare`. A [`Job`] names the table, slot and topics of one run.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +16,10 @@ use crate::steady::{last_phase, number, write_to_topics};
 use crate::usage::{self, Meter};
 
 const WARM_UP_SECONDS: u64 = 2;
-/// Behind the proxy, where the producer pool must reach its size first.
+/// The shortest warm-up if a proxy delays the broker, because pgoutbox's producer pool must then grow to its size.
 const POOL_WARM_UP_SECONDS: u64 = 9;
 
-/// Name, title, events per second, events per transaction, and the broker.
+/// Each scenario has a name, a title, the events per second, the events per transaction, and a Kafka setup.
 const SCENARIOS: [(&str, &str, u64, u64, Broker); 14] = [
     ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL),
     ("steady/100/local", "100 events/s", 100, 1, LOCAL),
@@ -53,7 +54,8 @@ const SCENARIOS: [(&str, &str, u64, u64, Broker); 14] = [
         1,
         Broker { partitions: 20, link: Some(Link::from_millis(1, 3)), ..LOCAL },
     ),
-    // The same queues at a fifth of the speed, for a host that the rates above saturate.
+    // These two have a fifth of the rate and five times the delays. They cause the same queueing on a host that the
+    // rates above would saturate.
     (
         "steady/slow/100ms",
         "200/s, 60 partitions, 100 ms",
@@ -91,21 +93,30 @@ const SCENARIOS: [(&str, &str, u64, u64, Broker); 14] = [
     ),
 ];
 
-pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
-    // The workers and the broker compile other code for live traffic than for a backlog.
-    for contender in Contender::chosen().filter(|it| {
-        matches!(it, Contender::Pgoutbox | Contender::Debezium(_))
-            && report.wants_some("compare/steady")
-    }) {
+pub(super) async fn all(fixture: &Stage, report: &Report, results: &mut Results) {
+    if !report.wants_some("compare/steady") {
+        return;
+    }
+
+    // Warm up the JVMs of Kafka and Kafka Connect, which compile other code for live traffic than for a backlog.
+    let needs_warm_up =
+        |contender: &Contender| matches!(contender, Contender::Pgoutbox | Contender::Debezium(_));
+    for contender in Contender::chosen().filter(needs_warm_up) {
         for _ in 0..2 {
-            let job = job(stage, contender, LOCAL).await;
-            run(stage, contender, &job, 3000, 1).await;
-            stage.finish(job).await;
+            let job = job(fixture, contender, LOCAL).await;
+            let rate = 3000;
+            let events_per_transaction = 1;
+            run(fixture, contender, &job, rate, events_per_transaction).await;
+            fixture.finish(job).await;
         }
     }
-    for (name, title, rate, size, broker) in SCENARIOS {
-        for round in (0..stage.bench.runs).filter(|_| report.wants(&format!("compare/{name}"))) {
-            let keeps_up = |it: &Contender| match it {
+
+    for (name, title, rate, events_per_transaction, broker) in SCENARIOS {
+        if !report.wants(&format!("compare/{name}")) {
+            continue;
+        }
+        for round in 0..fixture.bench.runs {
+            let supports_scenario = |contender: &Contender| match contender {
                 // The loop cannot sustain a higher rate, or this one with a remote broker.
                 Contender::Loop => {
                     rate <= 1000 && broker.link.is_none() && broker.partitions == LOCAL.partitions
@@ -113,86 +124,114 @@ pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
                 Contender::Producers(_) => broker.topics == 1,
                 _ => true,
             };
-            for contender in Contender::in_round(round).filter(|it| it.runs_live()).filter(keeps_up)
+            for contender in
+                Contender::in_round(round).filter(|it| it.runs_live()).filter(supports_scenario)
             {
-                let job = job(stage, contender, broker).await;
+                let job = job(fixture, contender, broker).await;
                 results.add(
                     (name, title),
                     contender,
-                    run(stage, contender, &job, rate, size).await,
+                    run(fixture, contender, &job, rate, events_per_transaction).await,
                 );
-                stage.finish(job).await;
+                fixture.finish(job).await;
             }
         }
     }
 }
 
-/// A job on an empty table, ready to start.
-pub(super) async fn job(stage: &Stage, contender: Contender, broker: Broker) -> Job {
-    let sql = stage.bench.database.sql();
+/// Creates an empty table and a job for it, and prepares `contender` to start.
+pub(super) async fn job(fixture: &Stage, contender: Contender, broker: Broker) -> Job {
+    let sql = fixture.bench.database.sql();
     let table = new_slot();
     match contender {
-        Contender::Loop => stage.create_polled(&table).await,
+        Contender::Loop => fixture.create_polled(&table).await,
         _ => sql.run(&create_table(&table)).await,
     }
     create_slot(sql, &table, &table).await;
-    let job = stage.job(&table, &table, broker, false).await;
-    drop_slot(&stage.bench, &table).await;
-    contender.prepare(stage, &job);
+    let is_backlog = false;
+    let job = fixture.job(&table, &table, broker, is_backlog).await;
+    // The job has its own copy of the slot, so the original, which is named after the table, is no longer needed.
+    drop_slot(&fixture.bench, &table).await;
+    contender.prepare(fixture, &job);
     job
 }
 
-async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u64) -> Figures {
-    let bench = &stage.bench;
+/// Runs `contender` at `rate` events per second. Returns the name, column title and value of each measurement.
+async fn run(
+    fixture: &Stage,
+    contender: Contender,
+    job: &Job,
+    rate: u64,
+    events_per_transaction: u64,
+) -> Figures {
+    let bench = &fixture.bench;
     let partitions = job.partitions.to_string();
     let mut consumer = Client::start(
         "consume",
         &[job.topics.brokers(), &job.topic_names.join(","), &partitions, "beginning"],
     );
-    let mut running = contender.start(stage, job).await;
+    let mut running = contender.start(fixture, job).await;
     let pid = running.pid();
-    let mut load = async |seconds: u64| match (contender, &mut running) {
+    // This generates events for `seconds`, and returns their number.
+    let mut generate_load = async |seconds: u64| match (contender, &mut running) {
         (Contender::Producers(_), Running::Client(client)) => {
-            producer::request(client, rate * seconds, 400, size, rate);
+            let payload_bytes = 400;
+            producer::request(client, rate * seconds, payload_bytes, events_per_transaction, rate);
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             rate * seconds
         }
-        _ => write_to_topics(bench, &job.table, job.topic_names.len(), rate, size, seconds).await,
+        _ => {
+            write_to_topics(
+                bench,
+                &job.table,
+                job.topic_names.len(),
+                rate,
+                events_per_transaction,
+                seconds,
+            )
+            .await
+        }
     };
+
     let is_direct = job.brokers == job.topics.brokers();
-    // Each topic is looked up first, and more partitions take longer to drain.
-    let seconds = if is_direct {
+    let warm_up_seconds = if is_direct {
         WARM_UP_SECONDS
     } else {
-        POOL_WARM_UP_SECONDS * (1000 / rate).clamp(1, 3) + job.topic_names.len() as u64 / 10
+        // The pool gets up to three times as long at a low rate. Ten topics add a second, because each topic is looked up first,
+        // and more partitions take longer to drain.
+        let low_rate_factor = (1000 / rate).clamp(1, 3);
+        let topic_seconds = job.topic_names.len() as u64 / 10;
+        POOL_WARM_UP_SECONDS * low_rate_factor + topic_seconds
     };
-    let warm = load(seconds).await;
-    stage.reached(job, warm).await;
+    let warm_up_events = generate_load(warm_up_seconds).await;
+    fixture.reached(job, warm_up_events).await;
     // The consumer needs a moment for the last records of the warm-up.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    consumer.say("begin");
-    let meters = [contender.server_processes(stage), "kafka.Kafka".to_owned()].map(Meter::start);
-    let before = usage::cpu_seconds(pid).unwrap();
-    let begun = Instant::now();
+
+    consumer.begin_phase();
+    let meters = [contender.server_processes(fixture), "kafka.Kafka".to_owned()].map(Meter::start);
+    let cpu_seconds_before = usage::cpu_seconds(pid).unwrap();
+    let started_at = Instant::now();
     let idle = usage::idle_seconds();
-    let written = load(variable("BENCH_SECONDS", 15)).await;
-    // Per second of load, so that a contender gains nothing by falling behind.
-    let percent = 100.0 / begun.elapsed().as_secs_f64();
-    let idle = (usage::idle_seconds() - idle) * percent;
-    stage.reached(job, warm + written).await;
-    let relay = (usage::cpu_seconds(pid).unwrap() - before) * percent;
-    let [server, broker] = meters.map(|meter| meter.finish() * percent);
-    let seen = last_phase(&consumer.finish().await);
+    let written = generate_load(variable("BENCH_SECONDS", 15)).await;
+    // CPU time is divided by the duration of the load, so that a contender gains nothing by falling behind.
+    let percent_per_cpu_second = 100.0 / started_at.elapsed().as_secs_f64();
+    let idle = (usage::idle_seconds() - idle) * percent_per_cpu_second;
+    fixture.reached(job, warm_up_events + written).await;
+
+    let relay = (usage::cpu_seconds(pid).unwrap() - cpu_seconds_before) * percent_per_cpu_second;
+    let [server, broker] = meters.map(|meter| meter.finish() * percent_per_cpu_second);
+    let latencies = last_phase(&consumer.finish().await);
     let memory = usage::peak_memory(pid) / f64::from(1 << 20);
     running.stop().await;
-    assert_eq!(seen["count"], written, "the consumer of {contender:?} has other events");
+    assert_eq!(latencies["count"], written, "the consumer of {contender:?} has other events");
     vec![
         ("relay", "Relay, % of a core", Some(relay)),
         ("broker", "Broker, %", Some(broker)),
         ("server", "PostgreSQL, %", contender.reads().then_some(server)),
         ("idle", "Idle, %", Some(idle)),
-        ("p50", "p50, ms", Some(number(&seen, "p50"))),
-        ("p99", "p99, ms", Some(number(&seen, "p99"))),
+        ("p50", "p50, ms", Some(number(&latencies, "p50"))),
+        ("p99", "p99, ms", Some(number(&latencies, "p99"))),
         ("memory", "Peak memory, MiB", Some(memory)),
     ]
 }
