@@ -1,4 +1,5 @@
-//! A resend against the live delivery of the same events, to a webhook that takes 250 ms.
+//! Measures the rate of a resend to a webhook that takes 250 ms to answer. The reference is the live delivery of the same
+//! events. These are the benchmarks `resend/…`.
 
 use std::time::Duration;
 
@@ -23,27 +24,31 @@ pub(crate) async fn all(report: &mut Report) {
     }
 }
 
+/// Delivers events with `keys` ordering keys, and then resends them. Returns the events per second of both, in that order.
 async fn rates(keys: u32) -> [f64; 2] {
     let database = Database::create(Server::Newest, "resend").await;
     let nginx = Nginx::start("return 204;");
     let delay = Delay::start(nginx.port, Duration::from_millis(250)).await;
     database.create_outbox().await;
+    // The resend orders the rows by this column.
     database.sql().run("ALTER TABLE outbox ADD seq bigserial").await;
     let settings = Settings::stdout(&database)
         .with("sinks.out", json!({"http": {"url": format!("http://127.0.0.1:{}", delay.port)}}));
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
-    let rate = async |before: u32| {
-        let begun = reached(&relay, DELIVERED, f64::from(before + 1)).await;
-        f64::from(EVENTS)
-            / (reached(&relay, DELIVERED, f64::from(before + EVENTS)).await - begun).as_secs_f64()
+
+    // This times the next `EVENTS` deliveries, from the first to the last.
+    let rate_after = async |earlier_deliveries: u32| {
+        let started_at = reached(&relay, DELIVERED, f64::from(earlier_deliveries + 1)).await;
+        let ended_at = reached(&relay, DELIVERED, f64::from(earlier_deliveries + EVENTS)).await;
+        f64::from(EVENTS) / (ended_at - started_at).as_secs_f64()
     };
     let insert = format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
          SELECT 'order', n % {keys}, 'happened', '{{}}' FROM generate_series(1, {EVENTS}) n"
     );
     database.sql().run(&insert).await;
-    let live = rate(0).await;
+    let live = rate_after(0).await;
     Relay::follow(&settings, "pgoutbox resend --all --no-wait");
-    [live, rate(EVENTS).await]
+    [live, rate_after(EVENTS).await]
 }

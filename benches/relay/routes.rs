@@ -1,4 +1,5 @@
-//! What routing costs an event: the router alone, in this process, without a server.
+//! Measures the CPU time that routing takes per event, in the benchmarks `routes/…`. They call the router directly in
+//! this process, and need no server.
 
 use std::fs;
 use std::hint::black_box;
@@ -10,13 +11,15 @@ use pgoutbox::internals::routing::{Routed, Router};
 
 use crate::report::{Report, median};
 
-/// Different event types, each as frequent as the others.
+/// The number of different event types, which are all equally frequent.
 const TYPES: usize = 200;
 
-/// Events routed in one run.
+const RUNS: usize = 7;
+const PAYLOAD_BYTES: usize = 400;
+const TEXT_TYPE_OID: u32 = 25;
 const EVENTS: usize = 1_000_000;
 
-/// Routes that take every event, by what they are made of.
+/// The name and YAML of routes that each match every event, and use a different feature.
 const KINDS: [(&str, &str); 5] = [
     ("exact", "{topic: events}"),
     ("templated", "{topic: 'events.${aggregate_type}', key: '${aggregate_type}/${aggregate_id}'}"),
@@ -31,8 +34,9 @@ pub(crate) fn all(report: &mut Report) {
     }
     for (kind, route) in KINDS {
         let [nanos] = measure([route.to_owned()]);
-        report.figure(&format!("routes/{kind}"), 1e9 / nanos, "events/s", None);
+        report.record_absolute(&format!("routes/{kind}"), 1e9 / nanos, "events/s");
     }
+
     let literal = |number: usize| format!("{{match: {{event_type: Type{number}}}, topic: events}}");
     let regex = |number: usize| {
         format!("{{match: {{event_type: {{regex: 'Type0*{number}'}}}}, topic: events}}")
@@ -41,26 +45,28 @@ pub(crate) fn all(report: &mut Report) {
     many(report, "regex", &regex);
 }
 
-/// As many routes as there are event types, and fewer, beside one that takes all.
+/// Reports the cost of 20 routes and of one route per event type, relative to a single route. `route` returns the YAML
+/// that matches the event type with a given number. The last route of each list takes the remaining events.
 fn many(report: &mut Report, kind: &str, route: &dyn Fn(usize) -> String) {
     let routes = |count: usize| {
         let mut routes: Vec<String> = (1..count).map(route).collect();
         routes.push("{topic: events}".to_owned());
         routes.join(", ")
     };
-    let [one, some, each] = measure([routes(1), routes(20), routes(TYPES)]);
-    for (count, nanos) in [(20, some), (TYPES, each)] {
+    let [nanos_with_one, nanos_with_twenty, nanos_with_all] =
+        measure([routes(1), routes(20), routes(TYPES)]);
+    for (count, nanos) in [(20, nanos_with_twenty), (TYPES, nanos_with_all)] {
         let name = format!("routes/{kind}/{count}");
-        report.figure(&name, 1e9 / nanos, "events/s", None);
-        report.figure(&format!("{name}/cpu"), nanos, "ns/event", Some(one));
+        report.record_absolute(&name, 1e9 / nanos, "events/s");
+        report.figure(&format!("{name}/cpu"), nanos, "ns/event", Some(nanos_with_one));
     }
 }
 
-/// Nanoseconds of CPU an event with each of these routes: medians of runs in turn, since a shared machine's
-/// speed drifts.
+/// Returns the median CPU nanoseconds per event for each comma-separated list of routes. The lists are measured
+/// alternately, because a shared machine's speed drifts.
 fn measure<const N: usize>(routes: [String; N]) -> [f64; N] {
     let mut setups = routes.map(|routes| (setup(&routes), Vec::new()));
-    for _ in 0..7 {
+    for _ in 0..RUNS {
         for ((router, events), runs) in &mut setups {
             runs.push(run(router, events));
         }
@@ -68,35 +74,40 @@ fn measure<const N: usize>(routes: [String; N]) -> [f64; N] {
     setups.map(|(_, runs)| median(runs))
 }
 
+/// Returns a router with these `routes`, and one event of each type.
 fn setup(routes: &str) -> (Router, Vec<OutboxEvent>) {
     let text = format!("source: {{postgres: {{url: x}}}}\nroutes: [{routes}]");
+    // The configuration comes from no file, and sees no environment variables.
     let config = Config::parse(&text, None, &|_| None).unwrap();
     let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "created_at"];
-    let columns = names.map(|name| Column { name: name.to_owned(), type_oid: 25 }).to_vec();
+    let columns =
+        names.map(|name| Column { name: name.to_owned(), type_oid: TEXT_TYPE_OID }).to_vec();
     let shape =
         Arc::new(Shape::resolve(&config.source.postgres().unwrap().tables[0], columns).unwrap());
-    let payload = "x".repeat(400);
+
+    let payload = "x".repeat(PAYLOAD_BYTES);
     let events = (0..TYPES).map(|number| {
         let id = format!("id-{number}");
-        let kind = format!("Type{number}");
-        let values = [&id, "order", &id, &kind, &payload, "2026-01-02 01:04:05.678901+00"];
+        let event_type = format!("Type{number}");
+        let values = [&id, "order", &id, &event_type, &payload, "2026-01-02 01:04:05.678901+00"];
         let values = values.map(|text| Value::Text(text.as_bytes()));
         OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(values) }
     });
     (Router::new(&config), events.collect())
 }
 
+/// Routes `events` repeatedly, and returns the CPU nanoseconds per event.
 fn run(router: &mut Router, events: &[OutboxEvent]) -> f64 {
     let transaction = Transaction::default();
-    let begun = cpu_nanos();
+    let nanos_before = cpu_nanos();
     for event in events.iter().cycle().take(EVENTS) {
         let routed = black_box(router.route(event.clone(), &transaction));
         assert!(matches!(routed, Routed::Deliver(_)));
     }
-    (cpu_nanos() - begun) as f64 / EVENTS as f64
+    (cpu_nanos() - nanos_before) as f64 / EVENTS as f64
 }
 
-/// What this thread has used so far (Linux, "Scheduler Statistics").
+/// Returns this thread's CPU time so far, which is the first field of `schedstat` (see Linux's "Scheduler Statistics").
 fn cpu_nanos() -> u64 {
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     text.split(' ').next().unwrap().parse().unwrap()

@@ -1,4 +1,5 @@
-//! What every measured run of the relay needs: a slot of its own, and to know when it is done.
+//! Provides what most benchmarks need to run a relay: a slot for each run, a wait for a metric, and [`Runs`], which
+//! measures the current build alternately with an older one.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,12 +9,13 @@ use uuid::Uuid;
 use crate::load::Bench;
 use crate::support::{Relay, Settings, wait_until};
 
-/// No run takes this long.
+/// How long to wait for a metric. No healthy run takes this long.
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// Runs of one kind: by this build of the relay and, where `BENCH_OLD` names one, by an older build.
+/// The results of one repeated measurement, for each build of the relay.
 pub(crate) struct Runs<T> {
     pub(crate) new: Vec<T>,
+    /// This is empty unless `BENCH_OLD` names an older build.
     pub(crate) old: Vec<T>,
 }
 
@@ -22,7 +24,8 @@ impl<T> Runs<T> {
         Self { new: Vec::new(), old: Vec::new() }
     }
 
-    /// One more run of each build, one after the other, since a shared machine's speed drifts.
+    /// Calls `run` once for each build, with `settings` that name its executable, and stores the results. The builds
+    /// alternate because a shared machine's speed drifts.
     pub(crate) async fn measure(
         &mut self,
         settings: &Settings,
@@ -37,11 +40,12 @@ impl<T> Runs<T> {
     }
 }
 
+/// Returns the executable of the older build to compare with, if there is one.
 pub(crate) fn old_build() -> Option<PathBuf> {
     std::env::var_os("BENCH_OLD").map(PathBuf::from)
 }
 
-/// A copy of `slot`, which stands where that stands.
+/// Creates a slot at the same position as `slot`, and returns its name.
 pub(crate) async fn copy_slot(bench: &Bench, slot: &str) -> String {
     let name = new_slot();
     let copy = format!("SELECT pg_copy_logical_replication_slot('{slot}', '{name}')");
@@ -49,32 +53,32 @@ pub(crate) async fn copy_slot(bench: &Bench, slot: &str) -> String {
     name
 }
 
-/// A name that no slot has.
+/// Returns a random name for a slot or table.
 pub(crate) fn new_slot() -> String {
     format!("run_{}", &Uuid::new_v4().simple().to_string()[..8])
 }
 
-/// Drops `slot` as soon as nobody holds it. A relay that stops right after its backfill has none yet.
+/// Waits until `slot` is inactive, and drops it if it exists. A relay that stops right after its backfill has none yet.
 pub(crate) async fn drop_slot(bench: &Bench, slot: &str) {
     let sql = bench.database.sql();
-    let found = format!("FROM pg_replication_slots WHERE slot_name = '{slot}'");
-    let held = format!("SELECT EXISTS (SELECT {found} AND active)");
+    let from_clause = format!("FROM pg_replication_slots WHERE slot_name = '{slot}'");
+    let is_active_query = format!("SELECT EXISTS (SELECT {from_clause} AND active)");
     wait_until("the slot is free", async || {
-        (sql.value(&held).await.as_deref() == Some("f")).then_some(())
+        (sql.value(&is_active_query).await.as_deref() == Some("f")).then_some(())
     })
     .await;
-    sql.run(&format!("SELECT pg_drop_replication_slot(slot_name) {found}")).await;
+    sql.run(&format!("SELECT pg_drop_replication_slot(slot_name) {from_clause}")).await;
 }
 
-/// When the relay's metric has reached `value`.
+/// Waits until the relay's `metric` is at least `value`, and returns the time of the scrape that showed it.
 pub(crate) async fn reached(relay: &Relay, metric: &str, value: f64) -> Instant {
-    let limit = Instant::now() + LIMIT;
+    let deadline = Instant::now() + LIMIT;
     loop {
         let now = Instant::now();
         if relay.metric(metric, &[]).await.is_some_and(|seen| seen >= value) {
             return now;
         }
-        assert!(now < limit, "{metric} does not reach {value}");
+        assert!(now < deadline, "{metric} does not reach {value}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -1,5 +1,8 @@
-//! A schedule with `BENCH_ROWS` pending rows: its idle cost, its lateness, and live events beside a burst of a tenth as many.
-//! Then an old snapshot keeps as many cancelled rows from being vacuumed.
+//! Measures scheduled events, which the relay moves from a schedule table to its outbox when they are due. These are the
+//! benchmarks `schedule/…`.
+//!
+//! With `BENCH_ROWS` rows pending, they measure the idle cost, how late due events arrive, and the latency of live events
+//! during a burst of due ones. The first two are repeated while an old snapshot keeps deleted rows from being vacuumed.
 
 use std::time::{Duration, Instant};
 
@@ -11,81 +14,121 @@ use crate::steady;
 use crate::support::{Relay, Settings};
 use crate::usage::pids_of;
 
+/// The outbox table, whose schedule table is `pgoutbox.scheduled_timers`.
 const OUTBOX: &str = "timers";
 const DELIVERED: &str = "pgoutbox_events_delivered_total";
-/// 1,000 events/s.
+const LIVE_EVENTS_PER_SECOND: u64 = 1000;
+const LIVE_EVENTS_PER_TRANSACTION: u64 = 1;
+/// The number of scheduled events whose lateness is measured.
+const TIMED_EVENTS: u64 = 15_000;
+/// The delay of scheduled row `n` that makes 1,000 events due per second, beginning in two seconds.
 const STEADY: &str = "interval '2 s' + n * interval '1 ms'";
 const IDLE: Duration = Duration::from_secs(40);
+
+// These are the indexes of the phases in the consumer's statistics. Phase 0 is the warm-up.
+const LIVE_PHASE: usize = 1;
+const SCHEDULED_PHASE: usize = 2;
+const BURST_PHASE: usize = 3;
+const OLD_SNAPSHOT_PHASE: usize = 4;
+
+/// What an idle relay costs the server.
+struct IdleCosts {
+    /// The CPU usage of the relay's backends, in percent of a core.
+    cpu_percent: f64,
+    wal_bytes: f64,
+}
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants_some("schedule") {
         return;
     }
-    let (topics, plain) = steady::scene(bench, OUTBOX).await;
-    let settings = plain.clone().with("source.postgres.tables.0.schedule", true);
+
+    // Compare the idle cost with that of a relay without a schedule.
+    let (topics, without_schedule) = steady::scene(bench, OUTBOX).await;
+    let settings = without_schedule.clone().with("source.postgres.tables.0.schedule", true);
     Relay::init(&settings, &bench.database.admin_url());
     schedule(bench, bench.rows, "interval '1 day' + n * interval '1 s'", PAYLOAD).await;
     bench.database.sql().run("CHECKPOINT").await;
-    let reference = idle(bench, &plain).await;
-    let own = idle(bench, &settings).await;
-    report.figure("schedule/idle/server", own.0, "% of a core", Some(reference.0));
-    report.figure("schedule/idle/wal", own.1, "B", Some(reference.1));
+    let reference = idle(bench, &without_schedule).await;
+    let costs = idle(bench, &settings).await;
+    report.figure(
+        "schedule/idle/server",
+        costs.cpu_percent,
+        "% of a core",
+        Some(reference.cpu_percent),
+    );
+    report.figure("schedule/idle/wal", costs.wal_bytes, "B", Some(reference.wal_bytes));
 
+    // Warm up, and then measure live events alone for the same time.
     let mut consumer = steady::consumer(bench, &topics.name("bench"));
     let mut relay = Relay::streaming(&settings).await;
-    let mut total = steady::write(bench, OUTBOX, 1000, 1, steady::WARM_UP).await;
-    consumer.say("begin");
-    total += steady::write(bench, OUTBOX, 1000, 1, steady::WARM_UP).await;
+    let write_live = |seconds| {
+        steady::write(bench, OUTBOX, LIVE_EVENTS_PER_SECOND, LIVE_EVENTS_PER_TRANSACTION, seconds)
+    };
+    let mut total = write_live(steady::WARM_UP).await;
+    consumer.begin_phase();
+    total += write_live(steady::WARM_UP).await;
     reached(&relay, DELIVERED, total as f64).await;
-    // The consumer measures from `at`, and ignores events without it.
-    consumer.say("begin");
-    let timed = format!(
+
+    // Measure the lateness. The consumer times an event from its field `at`, here the due time, and ignores events without it.
+    consumer.begin_phase();
+    let timed_payload = format!(
         "{PAYLOAD} || jsonb_build_object('at', (extract(epoch FROM due) * 1000000)::bigint)"
     );
-    total += schedule(bench, 15_000, STEADY, &timed).await;
+    total += schedule(bench, TIMED_EVENTS, STEADY, &timed_payload).await;
     reached(&relay, DELIVERED, total as f64).await;
+
+    // Measure live events while a burst of untimed events is due at once.
     total += schedule(bench, bench.rows / 10, "interval '0'", PAYLOAD).await;
-    consumer.say("begin");
+    consumer.begin_phase();
     let began = Instant::now();
     let drained = async {
-        while number(bench, "SELECT (min(deliver_at) <= now())::int FROM pgoutbox.scheduled_timers WHERE error IS NULL").await > 0.0 {
+        let has_due_rows = "SELECT (min(deliver_at) <= now())::int FROM pgoutbox.scheduled_timers WHERE error IS NULL";
+        while number(bench, has_due_rows).await > 0.0 {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         began.elapsed().as_secs_f64()
     };
-    let (seconds, live) =
-        tokio::join!(drained, steady::write(bench, OUTBOX, 1000, 1, steady::SECONDS));
-    total += live;
+    let (burst_seconds, live_events) = tokio::join!(drained, write_live(steady::SECONDS));
+    total += live_events;
     reached(&relay, DELIVERED, total as f64).await;
     relay.terminate().await;
 
-    let dump = bench.database.connect().await;
-    dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
+    // Hold a snapshot, as `pg_dump` would, and cancel many overdue rows, which then cannot be vacuumed.
+    let snapshot_holder = bench.database.connect().await;
+    snapshot_holder.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     schedule(bench, bench.rows, "interval '-1 hour'", PAYLOAD).await;
     bench
         .database
         .sql()
         .run("DELETE FROM pgoutbox.scheduled_timers WHERE deliver_at < now()")
         .await;
-    let cpu = idle(bench, &settings).await.0;
-    report.figure("schedule/snapshot/server", cpu, "% of a core", Some(own.0));
+    let cpu_percent = idle(bench, &settings).await.cpu_percent;
+    report.figure("schedule/snapshot/server", cpu_percent, "% of a core", Some(costs.cpu_percent));
     let mut relay = Relay::streaming(&settings).await;
-    consumer.say("begin");
-    let count = schedule(bench, 15_000, STEADY, &timed).await;
+    consumer.begin_phase();
+    let count = schedule(bench, TIMED_EVENTS, STEADY, &timed_payload).await;
     reached(&relay, DELIVERED, count as f64).await;
     relay.terminate().await;
-    dump.run("ROLLBACK").await;
+    snapshot_holder.run("ROLLBACK").await;
 
-    let seen = consumer.finish().await;
-    assert_eq!(seen["phases"][3]["count"], live);
-    let p99 = |phase: usize| steady::number(&seen["phases"][phase], "p99");
-    report.figure("schedule/lateness/p99", p99(2), "ms", Some(p99(1)));
-    report.figure("schedule/burst/live/p99", p99(3), "ms", Some(p99(1)));
-    report.figure("schedule/snapshot/lateness/p99", p99(4), "ms", Some(p99(2)));
-    report.figure("schedule/burst/drain", seconds, "s", None);
+    let statistics = consumer.finish().await;
+    assert_eq!(statistics["phases"][BURST_PHASE]["count"], live_events);
+    let p99 = |phase: usize| steady::number(&statistics["phases"][phase], "p99");
+    report.figure("schedule/lateness/p99", p99(SCHEDULED_PHASE), "ms", Some(p99(LIVE_PHASE)));
+    report.figure("schedule/burst/live/p99", p99(BURST_PHASE), "ms", Some(p99(LIVE_PHASE)));
+    report.figure(
+        "schedule/snapshot/lateness/p99",
+        p99(OLD_SNAPSHOT_PHASE),
+        "ms",
+        Some(p99(SCHEDULED_PHASE)),
+    );
+    report.record_absolute("schedule/burst/drain", burst_seconds, "s");
     drop_slot(bench, OUTBOX).await;
 }
 
+/// Schedules `rows` events, and returns that number. `delay` and `payload` are SQL expressions of the row's number `n`,
+/// and `payload` can also use the due time `due`.
 async fn schedule(bench: &Bench, rows: u64, delay: &str, payload: &str) -> u64 {
     let sql = format!(
         "INSERT INTO pgoutbox.scheduled_timers (id, aggregate_type, aggregate_id, event_type, payload, deliver_at)
@@ -96,39 +139,37 @@ async fn schedule(bench: &Bench, rows: u64, delay: &str, payload: &str) -> u64 {
     rows
 }
 
-/// The CPU of the relay's backends in percent of a core, and the server's WAL bytes.
-async fn idle(bench: &Bench, settings: &Settings) -> (f64, f64) {
+/// Starts a relay, lets it catch up, and measures it for [`IDLE_PERIOD`].
+async fn idle(bench: &Bench, settings: &Settings) -> IdleCosts {
     const WAL: &str = "SELECT pg_current_wal_insert_lsn() - '0/0'";
     let mut relay = Relay::streaming(settings).await;
     Relay::follow(settings, "pgoutbox wait");
-    // The relay stores its progress, and the server logs its running transactions once more.
+    // Wait until the relay has stored its progress and the server has logged its running transactions, which both write WAL.
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let wal = number(bench, WAL).await;
+
+    let wal_before = number(bench, WAL).await;
     let began = Instant::now();
     let before = backend_seconds(bench);
     let mut after = before.clone();
-    // Connections are renewed, so each is sampled while it exists.
+    // The relay renews its connections, so each backend must be sampled before it exits.
     while began.elapsed() < IDLE {
         tokio::time::sleep(Duration::from_millis(250)).await;
         after.extend(backend_seconds(bench));
     }
+
     let cpu = after.values().sum::<f64>() - before.values().sum::<f64>();
-    let result = (100.0 * cpu / began.elapsed().as_secs_f64(), number(bench, WAL).await - wal);
+    let cpu_percent = 100.0 * cpu / began.elapsed().as_secs_f64();
+    let wal_bytes = number(bench, WAL).await - wal_before;
     relay.terminate().await;
-    result
+    IdleCosts { cpu_percent, wal_bytes }
 }
 
+/// Returns the CPU seconds so far of each backend that the role `postgres` has in the database, by process ID.
 fn backend_seconds(bench: &Bench) -> std::collections::HashMap<u32, f64> {
     let seconds = |pid| {
-        Some(
-            std::fs::read_to_string(format!("/proc/{pid}/schedstat"))
-                .ok()?
-                .split(' ')
-                .next()?
-                .parse::<f64>()
-                .ok()?
-                / 1e9,
-        )
+        let schedstat = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
+        let cpu_nanos: f64 = schedstat.split(' ').next()?.parse().ok()?;
+        Some(cpu_nanos / 1e9)
     };
     pids_of(&format!("postgres {}", bench.database.name()))
         .into_iter()

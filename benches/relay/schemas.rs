@@ -1,4 +1,5 @@
-//! The backlog rate with Avro, validation and tracing, against the same rows without them.
+//! Measures how Avro encoding, JSON Schema validation and tracing each affect the delivery of a backlog. These are the
+//! benchmarks `schemas/…`, and their reference is the plain delivery of the same rows.
 
 use serde_json::{Value, json};
 
@@ -9,9 +10,10 @@ use crate::report::{Report, median};
 use crate::run::{drop_slot, old_build};
 
 const TABLE: &str = "schemas";
-/// Every row has a context, and 1% are sampled.
+const ROWS_PER_TRANSACTION: u32 = 10;
+/// A column that gives every row a W3C `traceparent`, of which 1% have the flag "sampled".
 const TRACE: &str = ", trace text DEFAULT concat('00-', md5(random()::text), '-b7ad6b7169203331-0', (random() < 0.01)::int)";
-/// About 400 bytes in 15 values.
+/// An SQL expression for the payload of row `n`: an order of about 400 bytes, with 15 values.
 const ORDER: &str = "jsonb_build_object('id', n, 'customer', gen_random_uuid(), 'status', 'PAID', 'at', now(), 'total', n * 1.25,
     'note', repeat(md5(n::text), 2), 'lines', (SELECT jsonb_agg(jsonb_build_object('sku', 'sku-' || n + k, 'quantity', k, 'price', k * 9.99))
     FROM generate_series(1, 3) AS k))";
@@ -25,59 +27,80 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     let collector = MockCollector::start().await;
     sql.run(&create_table_with(TABLE, TRACE)).await;
     create_slot(sql, TABLE, TABLE).await;
-    sql.run(&insert_with(TABLE, bench.rows, 10, ORDER)).await;
+    sql.run(&insert_with(TABLE, bench.rows, ROWS_PER_TRANSACTION, ORDER)).await;
     let workload = Workload {
-        size: 10,
+        size: ROWS_PER_TRANSACTION,
         table: TABLE.into(),
         publication: TABLE.into(),
         slot: TABLE.into(),
         end: String::new(),
     };
-    let file = |name: &str, schema: Value| {
+
+    let write_schema_file = |name: &str, schema: Value| {
         std::fs::write(folder.path().join(name), schema.to_string()).unwrap();
         folder.path().join(name)
     };
     let mut plain = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
     plain.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url.clone()));
-    let avro = json!({"key": {"file": file("key", json!("string")), "id": 1}, "value": {"file": file("value", avro_schema()), "id": 2}});
+    let avro = json!({
+        "key": {"file": write_schema_file("key", json!("string")), "id": 1},
+        "value": {"file": write_schema_file("value", avro_schema()), "id": 2},
+    });
     let mut variants = vec![
         ("plain", plain.clone()),
         ("tracing", plain.clone().with("routes.0.trace_context", "trace")),
         ("avro", plain.clone().with("routes.0.avro", avro)),
         (
             "validation",
-            plain
-                .clone()
-                .with("routes.0.json_schema", json!({"file": file("json", json_schema())})),
+            plain.clone().with(
+                "routes.0.json_schema",
+                json!({"file": write_schema_file("json", json_schema())}),
+            ),
         ),
     ];
-    // Warms up the servers.
+    // This run only warms up the servers.
     drain::relay(bench, &workload, &plain, Place::Slot).await;
     if let Some(program) = old_build() {
         plain.program = program;
         variants.push(("old", plain));
     }
+
     let mut runs = Vec::from_iter(variants.iter().map(|_| Vec::new()));
     for round in 0..bench.runs {
         // Each round starts with another variant, so that none always follows the same one's cleanup.
-        for index in (0..variants.len()).map(|it| (it + round) % variants.len()) {
-            let run = drain::relay(bench, &workload, &variants[index].1, Place::Slot).await;
-            report.note(&format!("{}: {:.0} rows/s", variants[index].0, run.rows_a_second));
+        for offset in 0..variants.len() {
+            let index = (offset + round) % variants.len();
+            let (name, settings) = &variants[index];
+            let run = drain::relay(bench, &workload, settings, Place::Slot).await;
+            report.note(&format!("{name}: {:.0} rows/s", run.rows_a_second));
             runs[index].push(run);
         }
     }
     assert!(!collector.requests.lock().is_empty(), "no span was exported");
-    let rate = |runs: &[drain::Run]| median(runs.iter().map(|it| it.rows_a_second).collect());
+
+    let rate = |runs: &[drain::Run]| median(runs.iter().map(|run| run.rows_a_second).collect());
     let cpu = |runs: &[drain::Run]| {
-        median(runs.iter().map(|it| it.cpu[0] * 1e6 / bench.rows as f64).collect())
+        median(runs.iter().map(|run| run.reader_cpu_seconds * 1e6 / bench.rows as f64).collect())
     };
-    for ((name, _), own) in variants.iter().zip(&runs).skip(1) {
-        report.figure(&format!("schemas/{name}"), rate(own), "rows/s", Some(rate(&runs[0])));
-        report.figure(&format!("schemas/{name}/cpu"), cpu(own), "us/event", Some(cpu(&runs[0])));
+    // The first variant, `plain`, is the reference of the others.
+    for ((name, _), variant_runs) in variants.iter().zip(&runs).skip(1) {
+        report.figure(
+            &format!("schemas/{name}"),
+            rate(variant_runs),
+            "rows/s",
+            Some(rate(&runs[0])),
+        );
+        report.figure(
+            &format!("schemas/{name}/cpu"),
+            cpu(variant_runs),
+            "us/event",
+            Some(cpu(&runs[0])),
+        );
     }
     drop_slot(bench, TABLE).await;
 }
 
+/// Returns the Avro schema of [`ORDER_PAYLOAD_SQL`].
 fn avro_schema() -> Value {
     let record = |name: &str, fields: Value| {
         let fields = fields
@@ -100,6 +123,7 @@ fn avro_schema() -> Value {
     )
 }
 
+/// Returns the JSON Schema of [`ORDER_PAYLOAD_SQL`].
 fn json_schema() -> Value {
     let object = |properties: Value| {
         let required = Vec::from_iter(properties.as_object().unwrap().keys());

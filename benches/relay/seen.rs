@@ -1,4 +1,13 @@
-//! What a consumer has seen of the events: how long they were under way, and whether each key has its order.
+//! Collects the statistics of a benchmark's consumer: the latency of the events, their duplicates, and whether each key
+//! stays in order. Latency is reported for each *phase*, such as the warm-up and the measured period.
+//!
+//! The consumer is a child process, which the benchmark controls through standard input:
+//!
+//! | Input | Effect |
+//! |---|---|
+//! | The line `begin` | A new phase begins |
+//! | A line with a number | The consumer expects that many distinct events in total |
+//! | The end of the input | The consumer finishes once it has the expected events and no more arrive |
 
 use std::collections::{HashMap, HashSet};
 use std::io::stdin;
@@ -8,41 +17,42 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-/// A payload has the time at which it was written under this name, in microseconds.
+/// The text in a JSON payload that precedes the time at which it was written, in microseconds since 1970.
 pub(crate) const WRITTEN: &str = "\"at\": ";
-/// Where order matters, it has these too; numbers of one key rise.
+/// The text that precedes an event's unique number, which increases within each key.
 const NUMBER: &str = "\"n\": ";
+/// The text that precedes an event's key. Only events with a key and a number are checked for order and duplicates.
 const KEY: &str = "\"key\": ";
 
-/// Looks in vain before a consumer gives up what it was told to expect.
+/// After this many consecutive empty polls, the consumer stops waiting for the expected events.
 const PATIENCE: u64 = 200;
 
-/// Lines on standard input: `begin` makes a consumer begin a new phase, a number is how many events there are in all. Their
-/// end ends it, once it has them.
+// The thread that reads standard input sets these.
 static BEGIN: AtomicBool = AtomicBool::new(false);
 static EXPECTED: AtomicU64 = AtomicU64::new(0);
 static END: AtomicBool = AtomicBool::new(false);
 
-/// All that one consumer has read.
+/// The statistics of all events that one consumer has read.
 pub(crate) struct Seen {
     phases: Vec<Phase>,
     numbers: HashSet<u64>,
     newest: HashMap<u64, u64>,
     repeated: u64,
+    /// The number of events that first arrived after a later event of their key.
     disordered: u64,
     in_vain: u64,
 }
 
 #[derive(Default)]
 struct Phase {
-    /// Microseconds.
+    /// The time from each event's write to its arrival.
     ages: Vec<u64>,
-    /// When the first and the last came.
+    /// The arrival times of the first and the last timed event, in microseconds since 1970, or `None` before the first.
     span: Option<(u64, u64)>,
 }
 
 impl Seen {
-    /// Nothing yet; follows standard input from now on.
+    /// Returns empty statistics, and starts the thread that reads standard input.
     pub(crate) fn listen() -> Self {
         thread::spawn(|| {
             for line in stdin().lines().map_while(Result::ok) {
@@ -70,33 +80,39 @@ impl Seen {
         if let Some(written) = number(text, WRITTEN) {
             let now = now();
             let phase = self.phases.last_mut().unwrap();
-            phase.ages.extend(now.checked_sub(written));
-            phase.span = Some((phase.span.map_or(now, |(first, _)| first), now));
+            // The latency is negative only if the clock was set back.
+            if let Some(latency) = now.checked_sub(written) {
+                phase.ages.push(latency);
+            }
+            let first_arrival = phase.span.map_or(now, |(first, _)| first);
+            phase.span = Some((first_arrival, now));
         }
         if let (Some(key), Some(number)) = (number(text, KEY), number(text, NUMBER)) {
             self.order(key, number);
         }
     }
 
-    /// An event may come again, but for the first time only after all earlier ones of its key.
+    /// Counts the event if it is a duplicate or out of order. Only its first arrival must follow all earlier events of its key.
     fn order(&mut self, key: u64, number: u64) {
         if !self.numbers.insert(number) {
             self.repeated += 1;
             return;
         }
-        let newest = self.newest.entry(key).or_default();
-        self.disordered += u64::from(number < *newest);
-        *newest = number.max(*newest);
+        let highest = self.newest.entry(key).or_default();
+        if number < *highest {
+            self.disordered += 1;
+        } else {
+            *highest = number;
+        }
     }
 
-    /// Begins the next phase if it is time.
     fn turn(&mut self) {
         if BEGIN.swap(false, Ordering::SeqCst) {
             self.phases.push(Phase::default());
         }
     }
 
-    /// Whether there is no more to come, when a look was in vain.
+    /// Counts a poll that returned no event, and returns whether the consumer should finish.
     pub(crate) fn is_over(&mut self) -> bool {
         self.turn();
         self.in_vain += 1;
@@ -104,6 +120,7 @@ impl Seen {
         END.load(Ordering::SeqCst) && (has_all || self.in_vain > PATIENCE)
     }
 
+    /// Returns the statistics as the JSON that the child process prints.
     pub(crate) fn finish(self) -> Value {
         json!({
             "phases": self.phases.into_iter().map(Phase::finish).collect::<Vec<_>>(),
@@ -113,27 +130,27 @@ impl Seen {
 }
 
 impl Phase {
-    /// Times in milliseconds.
+    /// Returns the phase's event count, its events per second, and its latencies in milliseconds. `most` is the maximum.
     fn finish(mut self) -> Value {
-        let ages = &mut self.ages;
-        ages.sort_unstable();
-        let at = |share: f64| {
-            let place = (ages.len().saturating_sub(1) as f64 * share) as usize;
-            ages.get(place).copied().unwrap_or_default() as f64 / 1000.0
+        let latencies = &mut self.ages;
+        latencies.sort_unstable();
+        let quantile_ms = |quantile: f64| {
+            let index = (latencies.len().saturating_sub(1) as f64 * quantile) as usize;
+            latencies.get(index).copied().unwrap_or_default() as f64 / 1000.0
         };
         let seconds = self.span.map_or(0.0, |(first, last)| (last - first) as f64 / 1e6);
-        let rate = ages.len() as f64 / seconds;
-        json!({"count": ages.len(), "p50": at(0.5), "p99": at(0.99), "most": at(1.0), "rate": rate})
+        let rate = latencies.len() as f64 / seconds;
+        json!({"count": latencies.len(), "p50": quantile_ms(0.5), "p99": quantile_ms(0.99), "most": quantile_ms(1.0), "rate": rate})
     }
 }
 
-/// The number that a payload has under a name.
-fn number(text: &str, name: &str) -> Option<u64> {
-    let rest = text.split_once(name)?.1;
+/// Returns the integer that follows the first occurrence of `prefix` in `text`.
+fn number(text: &str, prefix: &str) -> Option<u64> {
+    let rest = text.split_once(prefix)?.1;
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Microseconds since 1970.
+/// Returns the current time in microseconds since 1970.
 pub(crate) fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     u64::try_from(now.as_micros()).unwrap()

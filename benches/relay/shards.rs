@@ -1,11 +1,13 @@
-//! The same backlog at 1, 2 and 4 shards: throughput and CPU per event, relative to one shard.
+//! Delivers the same backlog with 1, 2 and 4 shards, and reports the throughput and the CPU time per event relative to one
+//! shard. The benchmarks `shards/kafka/…` drain all of it to a local broker. In `shards/latency/…`, the round trip to
+//! RabbitMQ limits the rate, and only a sample of a few seconds is measured.
 
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use crate::delay::Delay;
-use crate::load::{Bench, PAYLOAD, SNAPSHOTS, create_table_with};
+use crate::load::{Bench, PAYLOAD, SNAPSHOTS, create_table_with, create_topic};
 use crate::report::{Report, median};
 use crate::run::{new_slot, reached};
 use crate::support::{
@@ -15,15 +17,16 @@ use crate::usage::cpu_seconds;
 
 const COUNTS: [u16; 3] = [1, 2, 4];
 
-/// Names in figures, and values of `source.postgres.mode`.
+/// Each mode has a name in the report, and a value of `source.postgres.mode`.
 const MODES: [(&str, &str); 2] = [("wal", "wal"), ("polling", "table")];
 
+/// The latency that a proxy adds between the relays and RabbitMQ.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// A latency-bound run ends after this time, while every shard still has a backlog.
 const SAMPLE: Duration = Duration::from_secs(4);
 
-/// It begins when every shard has delivered this many events, which excludes connecting and filling the window.
+/// A sample begins when every shard has delivered this many events, which excludes connecting and filling the window.
 const WARM_UP: f64 = 600.0;
 
 const DELIVERED: &str = "pgoutbox_events_delivered_total";
@@ -42,25 +45,29 @@ struct Shape {
     key: &'static str,
 }
 
+/// Consecutive events belong to different aggregates.
 const SPREAD: Shape = Shape { transaction: 10, key: "n % 10000" };
 
-/// RabbitMQ gets one event per aggregate and round trip, and the default window holds 30 of these aggregates.
+/// Each transaction is a burst of one aggregate's events. That limits a relay's rate, because RabbitMQ gets one event per
+/// aggregate and round trip, and the default window holds only 30 of these aggregates.
 const BURSTS: Shape = Shape { transaction: 500, key: "i" };
 
-/// One group of figures.
+/// A configuration and a backlog, which are measured with each number of shards.
 struct Case {
     name: String,
     settings: Settings,
     shape: Shape,
     rows: u64,
     runs: usize,
+    /// [`SAMPLE_DURATION`] to measure a sample after a warm-up, or [`DRAIN_TIMEOUT`] to measure the whole backlog.
     limit: Duration,
 }
 
 struct Run {
     events_a_second: f64,
-    /// CPU microseconds per event: of all relays, and of their connections to the server.
+    /// The CPU microseconds per event of all shards together.
     relays: f64,
+    /// The CPU microseconds per event of their PostgreSQL backends.
     server: f64,
 }
 
@@ -75,17 +82,18 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 
 async fn kafka(bench: &Bench, report: &mut Report) {
     let topics = Topics::new(&bench.kafka.brokers(), "shards");
-    topics.create(DESTINATION, 6, 1, &[]).await;
-    for (word, mode) in MODES {
+    create_topic(&topics, DESTINATION).await;
+    for (mode_name, mode) in MODES {
         let case = Case {
-            name: format!("shards/kafka/{word}"),
+            name: format!("shards/kafka/{mode_name}"),
             settings: Settings::new(&bench.database, &topics).with("source.postgres.mode", mode),
             shape: SPREAD,
             rows: bench.rows,
             runs: bench.runs,
             limit: LIMIT,
         };
-        compare(bench, report, &case, || ()).await;
+        let keep_topic = || ();
+        compare(bench, report, &case, keep_topic).await;
     }
     topics.delete(DESTINATION).await;
 }
@@ -98,27 +106,31 @@ async fn latency(bench: &Bench, report: &mut Report) {
     let settings = Settings::rabbit(&bench.database, &rabbit)
         .with("sinks.tasks.rabbitmq.url", rabbit.relay_url_through(delay.port))
         .with("routes.0.exchange", DESTINATION);
-    let empty_queue = || {
+    let recreate_queue = || {
         rabbit.node().management.delete(&["queues", rabbit.name(), DESTINATION]);
         rabbit.create_queue(DESTINATION, QueueKind::Classic, json!({}));
         rabbit.bind(DESTINATION, DESTINATION, DESTINATION);
     };
-    for (kind, shape, modes) in [("spread", SPREAD, &MODES[..1]), ("bursts", BURSTS, &MODES[..])] {
-        for (word, mode) in modes {
+
+    let wal_mode_only = &MODES[..1];
+    for (kind, distribution, modes) in
+        [("spread", SPREAD, wal_mode_only), ("bursts", BURSTS, &MODES[..])]
+    {
+        for (mode_name, mode) in modes {
             let case = Case {
-                name: format!("shards/latency/{kind}/{word}"),
+                name: format!("shards/latency/{kind}/{mode_name}"),
                 settings: settings.clone().with("source.postgres.mode", *mode),
-                shape,
+                shape: distribution,
                 rows: bench.rows * 2,
                 runs: 1,
                 limit: SAMPLE,
             };
-            compare(bench, report, &case, empty_queue).await;
+            compare(bench, report, &case, recreate_queue).await;
         }
     }
 }
 
-/// Measures each count in turn. `prepare` resets the broker before each run.
+/// Measures and reports `case` with each number of shards. `prepare` resets the broker before each run.
 async fn compare(bench: &Bench, report: &mut Report, case: &Case, prepare: impl Fn()) {
     if !report.wants_some(&case.name) {
         return;
@@ -128,32 +140,39 @@ async fn compare(bench: &Bench, report: &mut Report, case: &Case, prepare: impl 
         let sql = bench.database.sql();
         let table = new_slot();
         sql.run(&create_table_with(&table, SNAPSHOTS)).await;
-        let sets = COUNTS.map(|count| init(bench, case, &table, count));
+        let sets = COUNTS.map(|shard_count| init(bench, case, &table, shard_count));
         let rows = write(bench, case, &table).await;
-        for ((settings, count), runs) in sets.iter().zip(COUNTS).zip(&mut runs) {
+        for ((settings, shard_count), runs) in sets.iter().zip(COUNTS).zip(&mut runs) {
             prepare();
-            runs.push(drain(bench, settings, count, rows, case.limit).await);
+            runs.push(drain(bench, settings, shard_count, rows, case.limit).await);
             let arguments = ["--url", &bench.database.admin_url(), "--force"];
             let dropped = Relay::command(settings, "drop", &arguments);
             assert!(dropped.status.success(), "{dropped:?}");
         }
         sql.run(&format!("DROP TABLE {table}")).await;
     }
-    for (count, own) in COUNTS.iter().zip(&runs) {
-        let mut figure = |part: &str, unit: &str, of: fn(&Run) -> f64| {
-            let [value, one] = [own, &runs[0]].map(|runs| median(runs.iter().map(of).collect()));
-            report.figure(&format!("{}/{count}{part}", case.name), value, unit, Some(one));
+
+    for (shard_count, set_runs) in COUNTS.iter().zip(&runs) {
+        let mut record = |suffix: &str, unit: &str, value_of: fn(&Run) -> f64| {
+            let value = median(set_runs.iter().map(value_of).collect());
+            let with_one_shard = median(runs[0].iter().map(value_of).collect());
+            report.figure(
+                &format!("{}/{shard_count}{suffix}", case.name),
+                value,
+                unit,
+                Some(with_one_shard),
+            );
         };
-        figure("", "events/s", |run| run.events_a_second);
-        figure("/cpu/relay", "us/event", |run| run.relays);
-        figure("/cpu/server", "us/event", |run| run.server);
+        record("", "events/s", |run| run.events_a_second);
+        record("/cpu/relay", "us/event", |run| run.relays);
+        record("/cpu/server", "us/event", |run| run.server);
     }
 }
 
-/// Creates a set with a name of its own, so that every count finds the whole backlog.
-fn init(bench: &Bench, case: &Case, table: &str, count: u16) -> Settings {
+/// Initializes a set of shards under a unique name, so that each set reads the whole backlog, and returns its settings.
+fn init(bench: &Bench, case: &Case, table: &str, shard_count: u16) -> Settings {
     let slot = new_slot();
-    let settings = (case.settings.clone().with_shards(count))
+    let settings = (case.settings.clone().with_shards(shard_count))
         .with("source.postgres.slot", slot.as_str())
         .with("source.postgres.publication", slot.as_str())
         .with("source.postgres.tables.0.table", format!("public.{table}"));
@@ -176,52 +195,75 @@ async fn write(bench: &Bench, case: &Case, table: &str) -> f64 {
          END $$"
     );
     bench.database.sql().run(&insert).await;
-    // Otherwise the first count would pay for setting the hint bits.
+    // Otherwise the first set would pay for setting the hint bits.
     bench.database.sql().run(&format!("VACUUM ANALYZE {table}")).await;
     (transactions * size) as f64
 }
 
-/// Runs a set until it has delivered `rows` events or `limit` has passed.
-async fn drain(bench: &Bench, settings: &Settings, count: u16, rows: f64, limit: Duration) -> Run {
-    let start = |index| match count {
+/// Runs a set until it has delivered `rows` events or `time_limit` has passed.
+async fn drain(
+    bench: &Bench,
+    settings: &Settings,
+    shard_count: u16,
+    rows: f64,
+    time_limit: Duration,
+) -> Run {
+    let start = |index| match shard_count {
         1 => Relay::start(settings),
         _ => Relay::start_shard(settings, index),
     };
-    let relays: Vec<Relay> = (0..count).map(start).collect();
+    let relays: Vec<Relay> = (0..shard_count).map(start).collect();
     wait_until("a relay to connect", async || {
         (sum(&relays, "pgoutbox_source_connected").await > 0.0).then_some(())
     })
     .await;
-    let mut earlier = 0.0;
-    let mut used = [0.0; 2];
-    if limit == SAMPLE {
+
+    let mut warm_up_events = 0.0;
+    let mut warm_up_cpu = CpuSeconds::default();
+    let is_sample = time_limit == SAMPLE;
+    if is_sample {
         for relay in &relays {
             reached(relay, DELIVERED, WARM_UP).await;
         }
-        (used, earlier) = (cpu(bench, &relays).await, sum(&relays, DELIVERED).await);
+        warm_up_cpu = cpu(bench, &relays).await;
+        warm_up_events = sum(&relays, DELIVERED).await;
     }
-    let begun = Instant::now();
-    let rows = rows - earlier;
+
+    let started_at = Instant::now();
+    let rows = rows - warm_up_events;
     let (events, took) = loop {
-        let events = sum(&relays, DELIVERED).await - earlier;
-        let took = begun.elapsed();
-        if events >= rows || took >= limit {
+        let events = sum(&relays, DELIVERED).await - warm_up_events;
+        let took = started_at.elapsed();
+        if events >= rows || took >= time_limit {
             break (events, took);
         }
-        // Scrapes cost relay CPU, so they are frequent only near the end.
+        // Scrapes cost relay CPU, so sleep for a third of the estimated remaining time, between 10 and 250 ms.
         let remaining = took.as_secs_f64() * (rows - events) / events.max(1.0);
         tokio::time::sleep(Duration::from_secs_f64((remaining / 3.0).clamp(0.01, 0.25))).await;
     };
     assert!(events > 0.0 && took < LIMIT, "{events} of {rows} events were delivered");
+
     let total = cpu(bench, &relays).await;
-    let [relays, server] = [0, 1].map(|part| (total[part] - used[part]) * 1e6 / events);
-    Run { events_a_second: events / took.as_secs_f64(), relays, server }
+    Run {
+        events_a_second: events / took.as_secs_f64(),
+        relays: (total.relays - warm_up_cpu.relays) * 1e6 / events,
+        server: (total.backends - warm_up_cpu.backends) * 1e6 / events,
+    }
 }
 
-/// CPU seconds so far: of the relays, and of their server processes.
-async fn cpu(bench: &Bench, relays: &[Relay]) -> [f64; 2] {
-    [relays.iter().map(Relay::pid).collect(), backends(bench).await]
-        .map(|pids| pids.into_iter().filter_map(cpu_seconds).sum())
+/// The CPU time that the relays and their PostgreSQL backends have used since they started.
+#[derive(Default)]
+struct CpuSeconds {
+    relays: f64,
+    backends: f64,
+}
+
+async fn cpu(bench: &Bench, relays: &[Relay]) -> CpuSeconds {
+    let pids = backends(bench).await;
+    CpuSeconds {
+        relays: relays.iter().map(Relay::pid).filter_map(cpu_seconds).sum(),
+        backends: pids.into_iter().filter_map(cpu_seconds).sum(),
+    }
 }
 
 async fn sum(relays: &[Relay], metric: &str) -> f64 {
@@ -232,9 +274,10 @@ async fn sum(relays: &[Relay], metric: &str) -> f64 {
     sum
 }
 
-/// The server processes of the relays' role, including walsenders.
+/// Returns the process IDs of the relays' backends, including walsenders. Their role is named after the database.
 async fn backends(bench: &Bench) -> Vec<u32> {
     let query = "SELECT pid FROM pg_stat_activity WHERE usename = current_database()";
     let rows = bench.database.sql().rows(query).await;
+    // Each row is a list of nullable columns, here just one.
     rows.into_iter().flatten().flatten().map(|pid| pid.parse().unwrap()).collect()
 }

@@ -1,40 +1,46 @@
-//! What an event costs, and how long it is under way, at the rates that people have all day.
+//! Measures the latency and CPU time of an event at constant, everyday rates, in the benchmarks `steady/…`. The reference
+//! is a *bare* producer, which generates its events in memory. The benchmarks `start` and `idle` are here too, as is the
+//! load generator that the other benchmarks use.
+//!
+//! A consumer in a child process measures the latency. It reports each *phase*, such as the warm-up, separately. A
+//! `rate` is always in events per second.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::child::Client;
-use crate::load::{Bench, PAYLOAD, create_slot, create_table};
+use crate::load::{Bench, PAYLOAD, TOPIC_PARTITIONS, create_slot, create_table, create_topic};
 use crate::report::{Report, median};
 use crate::run::{Runs, reached};
 use crate::support::{Relay, Settings, Topics};
 use crate::usage::{Meter, Usage};
 
-/// Events a second, and events a transaction.
+/// Each load has a rate, and a number of events per transaction.
 pub(crate) const LOADS: [(u64, u64); 4] = [(200, 1), (1000, 1), (10_000, 1), (10_000, 10)];
 pub(crate) const SECONDS: u64 = 15;
 pub(crate) const WARM_UP: u64 = 5;
 const IDLE: Duration = Duration::from_secs(30);
-pub(crate) const PARTITIONS: i32 = 6;
 
 /// One measured run, of the relay or of a bare producer.
 struct Run {
-    /// Milliseconds from the event's commit to its consumer.
+    /// These are percentiles of the milliseconds from an event's commit to its consumer.
     p50: f64,
     p99: f64,
-    /// Microseconds of CPU, and turns on a core, for an event.
+    /// The sender's CPU microseconds per event.
     cpu: f64,
+    /// The sender's context switches per event.
     switches: f64,
-    /// Of a core, in percent.
+    /// The broker's CPU usage, in percent of a core.
     broker: f64,
 }
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
-    for (rate, size) in LOADS {
-        let name = name(rate, size);
+    for (rate, events_per_transaction) in LOADS {
+        let name = name(rate, events_per_transaction);
+        // The slash lets `BENCH_ONLY` select `steady/1000/` without also selecting `steady/10000`.
         if report.wants(&format!("{name}/")) {
-            at_rate(bench, report, &name, rate, size).await;
+            at_rate(bench, report, &name, rate, events_per_transaction).await;
         }
     }
     if report.wants_some("start") || report.wants_some("idle") {
@@ -42,38 +48,50 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// `steady/1000`, or `steady/10000x10` with ten events a transaction.
-pub(crate) fn name(rate: u64, size: u64) -> String {
-    if size == 1 { format!("steady/{rate}") } else { format!("steady/{rate}x{size}") }
+/// Returns a name such as `steady/1000`, or `steady/10000x10` with ten events per transaction.
+pub(crate) fn name(rate: u64, events_per_transaction: u64) -> String {
+    if events_per_transaction == 1 {
+        format!("steady/{rate}")
+    } else {
+        format!("steady/{rate}x{events_per_transaction}")
+    }
 }
 
-async fn at_rate(bench: &Bench, report: &mut Report, name: &str, rate: u64, size: u64) {
-    let table = format!("steady_{rate}_{size}");
+async fn at_rate(
+    bench: &Bench,
+    report: &mut Report,
+    name: &str,
+    rate: u64,
+    events_per_transaction: u64,
+) {
+    let table = format!("steady_{rate}_{events_per_transaction}");
     let (topics, settings) = scene(bench, &table).await;
     let topic = topics.name("bench");
-    let mut bare = Vec::new();
+    let mut bare_runs = Vec::new();
     let mut runs = Runs::none();
     for _ in 0..bench.runs {
-        bare.push(produced(bench, &topic, rate).await);
-        let relay =
-            async |settings: &Settings| relay(bench, settings, &table, &topic, rate, size).await;
+        bare_runs.push(produced(bench, &topic, rate).await);
+        let relay = async |settings: &Settings| {
+            relay(bench, settings, &table, &topic, rate, events_per_transaction).await
+        };
         runs.measure(&settings, relay).await;
     }
-    let mut figure = |part: &str, unit: &str, of: fn(&Run) -> f64| {
-        let reference = median(bare.iter().map(of).collect());
-        report.runs(&format!("{name}/{part}"), unit, Some(reference), &runs, of);
+
+    let mut record = |metric: &str, unit: &str, value_of: fn(&Run) -> f64| {
+        let reference = median(bare_runs.iter().map(value_of).collect());
+        report.runs(&format!("{name}/{metric}"), unit, Some(reference), &runs, value_of);
     };
-    figure("p50", "ms", |run| run.p50);
-    figure("p99", "ms", |run| run.p99);
-    figure("cpu", "us/event", |run| run.cpu);
-    figure("switches", "/event", |run| run.switches);
-    figure("broker", "% of a core", |run| run.broker);
+    record("p50", "ms", |run| run.p50);
+    record("p99", "ms", |run| run.p99);
+    record("cpu", "us/event", |run| run.cpu);
+    record("switches", "/event", |run| run.switches);
+    record("broker", "% of a core", |run| run.broker);
 }
 
-/// A table with a publication and a slot of its own.
+/// Creates a topic, and a table, publication and slot called `name`. Initializes a relay for them, and returns its settings.
 pub(crate) async fn scene(bench: &Bench, name: &str) -> (Topics, Settings) {
     let topics = Topics::new(&bench.kafka.brokers(), "steady");
-    topics.create("bench", PARTITIONS, 1, &[]).await;
+    create_topic(&topics, "bench").await;
     let sql = bench.database.sql();
     sql.run(&create_table(name)).await;
     create_slot(sql, name, name).await;
@@ -86,8 +104,9 @@ pub(crate) async fn scene(bench: &Bench, name: &str) -> (Topics, Settings) {
     (topics, settings)
 }
 
+/// Starts a consumer that reads the records that `topic` gets from now on.
 pub(crate) fn consumer(bench: &Bench, topic: &str) -> Client {
-    Client::start("consume", &[&bench.kafka.brokers(), topic, &PARTITIONS.to_string(), "end"])
+    Client::start("consume", &[&bench.kafka.brokers(), topic, &TOPIC_PARTITIONS.to_string(), "end"])
 }
 
 async fn relay(
@@ -96,135 +115,164 @@ async fn relay(
     table: &str,
     topic: &str,
     rate: u64,
-    size: u64,
+    events_per_transaction: u64,
 ) -> Run {
     let mut consumer = consumer(bench, topic);
     let mut relay = Relay::streaming(settings).await;
-    // What a fresh client, and a broker whose code is not compiled yet, cost first is the start's.
-    let warm = write(bench, table, rate, size, WARM_UP).await;
-    reached(&relay, "pgoutbox_events_delivered_total", warm as f64).await;
-    consumer.say("begin");
+    // The warm-up excludes the startup costs of the Kafka client, and of the broker's JIT compiler.
+    let warm_up_events = write(bench, table, rate, events_per_transaction, WARM_UP).await;
+    reached(&relay, "pgoutbox_events_delivered_total", warm_up_events as f64).await;
+
+    consumer.begin_phase();
     let broker = Meter::start("kafka.Kafka".to_owned());
     let before = Usage::of(relay.pid());
-    let written = write(bench, table, rate, size, SECONDS).await;
-    reached(&relay, "pgoutbox_events_delivered_total", (warm + written) as f64).await;
+    let written = write(bench, table, rate, events_per_transaction, SECONDS).await;
+    reached(&relay, "pgoutbox_events_delivered_total", (warm_up_events + written) as f64).await;
     let used = Usage::of(relay.pid()).since(&before);
     let broker = broker.finish() * 100.0 / SECONDS as f64;
     relay.terminate().await;
-    let seen = last_phase(&consumer.finish().await);
-    assert_eq!(seen["count"], written, "the consumer has other events");
+
+    let latencies = last_phase(&consumer.finish().await);
+    assert_eq!(latencies["count"], written, "the consumer has other events");
     let written = written as f64;
     let cpu = used.cpu * 1e6 / written;
     let switches = used.switches / written;
-    Run { p50: number(&seen, "p50"), p99: number(&seen, "p99"), cpu, switches, broker }
+    Run { p50: number(&latencies, "p50"), p99: number(&latencies, "p99"), cpu, switches, broker }
 }
 
-/// The same by a program that has the events in memory.
+/// Measures a bare producer at `rate`. It warms up for as long as the relay does.
 async fn produced(bench: &Bench, topic: &str, rate: u64) -> Run {
     let mut consumer = consumer(bench, topic);
     let brokers = bench.kafka.brokers();
     let arguments = [&brokers, topic, &rate.to_string(), &SECONDS.to_string()];
     let producer = Client::start("produce", &arguments);
     tokio::time::sleep(Duration::from_secs(WARM_UP)).await;
-    consumer.say("begin");
+
+    consumer.begin_phase();
     let broker = Meter::start("kafka.Kafka".to_owned());
-    let sent = producer.finish().await;
+    let usage = producer.finish().await;
     let broker = broker.finish() * 100.0 / SECONDS as f64;
-    let seen = last_phase(&consumer.finish().await);
-    let p50 = number(&seen, "p50");
-    let p99 = number(&seen, "p99");
-    Run { p50, p99, cpu: number(&sent, "cpu"), switches: number(&sent, "switches"), broker }
+    let latencies = last_phase(&consumer.finish().await);
+    let p50 = number(&latencies, "p50");
+    let p99 = number(&latencies, "p99");
+    Run { p50, p99, cpu: number(&usage, "cpu"), switches: number(&usage, "switches"), broker }
 }
 
-/// Of what a consumer has seen.
-pub(crate) fn last_phase(seen: &Value) -> Value {
-    seen["phases"].as_array().unwrap().last().unwrap().clone()
+/// Returns the event count and the latencies of the last phase in a consumer's `statistics`.
+pub(crate) fn last_phase(statistics: &Value) -> Value {
+    statistics["phases"].as_array().unwrap().last().unwrap().clone()
 }
 
-pub(crate) fn number(found: &Value, name: &str) -> f64 {
-    found[name].as_f64().unwrap()
+pub(crate) fn number(object: &Value, name: &str) -> f64 {
+    object[name].as_f64().unwrap()
 }
 
-/// Writes transactions of `size` rows into `table` for so many seconds. Gives the number of rows.
-pub(crate) async fn write(bench: &Bench, table: &str, rate: u64, size: u64, seconds: u64) -> u64 {
-    write_to_topics(bench, table, 1, rate, size, seconds).await
+/// Writes events of the aggregate type `bench` to `table` for `seconds`, and returns their number.
+pub(crate) async fn write(
+    bench: &Bench,
+    table: &str,
+    rate: u64,
+    events_per_transaction: u64,
+    seconds: u64,
+) -> u64 {
+    let topic_count = 1;
+    write_to_topics(bench, table, topic_count, rate, events_per_transaction, seconds).await
 }
 
-/// The same with random aggregate types: `bench`, `bench1` and so on.
+/// Writes like [`write_at_rate`], but picks one of `topic_count` aggregate types at random: `bench`, `bench1` and so on.
 pub(crate) async fn write_to_topics(
     bench: &Bench,
     table: &str,
-    topics: usize,
+    topic_count: usize,
     rate: u64,
-    size: u64,
+    events_per_transaction: u64,
     seconds: u64,
 ) -> u64 {
+    // Each event has a random key, and the time of its insert in the field `at`, from which the consumer measures.
     let insert = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-         SELECT gen_random_uuid(), concat('bench', nullif(floor(random() * {topics}), 0)),
+         SELECT gen_random_uuid(), concat('bench', nullif(floor(random() * {topic_count}), 0)),
            (random() * 10000)::int::text, 'Happened', {PAYLOAD}
            || jsonb_build_object('at', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)
-         FROM generate_series(1, {size}) AS n"
+         FROM generate_series(1, {events_per_transaction}) AS n"
     );
-    write_by(bench, rate, size, seconds, |_| insert.clone()).await
+    write_by(bench, rate, events_per_transaction, seconds, |_| insert.clone()).await
 }
 
-/// Runs a statement that writes `size` rows at a steady rate, from five connections that take turns. Each has its own, by
-/// its number.
+/// Writes events at `rate` for `seconds` from five connections, and returns their number. `insert` gets a connection's
+/// index, and returns the SQL of its transactions, which must insert `events_per_transaction` rows.
 pub(crate) async fn write_by(
     bench: &Bench,
     rate: u64,
-    size: u64,
+    events_per_transaction: u64,
     seconds: u64,
     insert: impl Fn(u64) -> String,
 ) -> u64 {
     const WRITERS: u64 = 5;
-    // As often as a transaction is due, but for rates at which each turn has several.
-    let turns = (rate / size / WRITERS).min(200);
-    let each = rate / size / WRITERS / turns;
-    let pause = Duration::from_micros(1_000_000 / turns);
+    const MAX_CALLS_PER_SECOND: u64 = 200;
+
+    // Each writer calls a procedure once per transaction. At high rates, one call commits several transactions.
+    let transactions_per_second = rate / events_per_transaction / WRITERS;
+    let calls_per_second = transactions_per_second.min(MAX_CALLS_PER_SECOND);
+    let transactions_per_call = transactions_per_second / calls_per_second;
+    let call_interval = Duration::from_micros(1_000_000 / calls_per_second);
+
     let mut tasks = Vec::new();
     for writer in 0..WRITERS {
         let sql = bench.database.connect().await;
-        // Without it a commit waits for the WAL writer's rounds before a walsender may send it.
+        // After an asynchronous commit, the walsender would have to wait for the WAL writer's next flush.
         sql.run("SET synchronous_commit = on").await;
         // A procedure keeps its plan. Planning each insert would take a whole slow core at 1,000 events/s.
         let insert = insert(writer);
         sql.run(&format!(
             "CREATE PROCEDURE pg_temp.write_turn() LANGUAGE plpgsql
-             AS $$ BEGIN FOR i IN 1..{each} LOOP {insert}; COMMIT; END LOOP; END $$"
+             AS $$ BEGIN FOR i IN 1..{transactions_per_call} LOOP {insert}; COMMIT; END LOOP; END $$"
         ))
         .await;
         tasks.push(tokio::spawn(async move {
-            let first = tokio::time::Instant::now() + pause * u32::try_from(writer).unwrap() / 5;
-            let mut ticks = tokio::time::interval_at(first, pause);
-            for _ in 0..turns * seconds {
+            // The writers' calls are staggered evenly.
+            let offset = call_interval * u32::try_from(writer).unwrap() / WRITERS as u32;
+            let mut ticks =
+                tokio::time::interval_at(tokio::time::Instant::now() + offset, call_interval);
+            for _ in 0..calls_per_second * seconds {
                 ticks.tick().await;
                 sql.run("CALL pg_temp.write_turn()").await;
             }
         }));
     }
+
     for task in tasks {
         task.await.unwrap();
     }
-    WRITERS * turns * seconds * each * size
+    WRITERS * calls_per_second * seconds * transactions_per_call * events_per_transaction
 }
 
+/// Reports how long a starting relay takes to deliver a few waiting events, and its CPU usage while it is then idle.
 async fn idle(bench: &Bench, report: &mut Report) {
     let (_topics, settings) = scene(bench, "idle_outbox").await;
     let mut runs = Runs::none();
     runs.measure(&settings, async |settings| {
-        write(bench, "idle_outbox", 5, 1, 1).await;
-        let begun = std::time::Instant::now();
+        let rate = 5;
+        let events_per_transaction = 1;
+        let seconds = 1;
+        let waiting_events =
+            write(bench, "idle_outbox", rate, events_per_transaction, seconds).await;
+        let started_at = std::time::Instant::now();
         let mut relay = Relay::start(settings);
-        let started = reached(&relay, "pgoutbox_events_delivered_total", 5.0).await;
+        let delivered_at =
+            reached(&relay, "pgoutbox_events_delivered_total", waiting_events as f64).await;
+
         let before = Usage::of(relay.pid());
         tokio::time::sleep(IDLE).await;
         let used = Usage::of(relay.pid()).since(&before);
         relay.terminate().await;
-        ((started - begun).as_secs_f64(), 100.0 * used.cpu / IDLE.as_secs_f64())
+        let start_seconds = (delivered_at - started_at).as_secs_f64();
+        let idle_cpu_percent = 100.0 * used.cpu / IDLE.as_secs_f64();
+        (start_seconds, idle_cpu_percent)
     })
     .await;
-    report.runs("start", "s", None, &runs, |run| run.0);
-    report.runs("idle", "% of a core", None, &runs, |run| run.1);
+    report.record_absolute_median("start", "s", &runs, |(start_seconds, _)| *start_seconds);
+    report.record_absolute_median("idle", "% of a core", &runs, |(_, idle_cpu_percent)| {
+        *idle_cpu_percent
+    });
 }

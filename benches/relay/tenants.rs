@@ -1,4 +1,5 @@
-//! What a relay costs the server while 1,000 tenant tables are idle.
+//! Measures what a relay costs PostgreSQL while the outbox tables of 1,000 tenants are idle, both when it reads the WAL and
+//! when it polls the tables. These are the benchmarks `tenants/…`.
 
 use std::time::{Duration, Instant};
 
@@ -14,37 +15,45 @@ use crate::usage::Meter;
 
 const TENANTS: u32 = 1000;
 const WARM_UP: Duration = Duration::from_secs(20);
-/// A shorter run would miss the audit, or give it too much weight.
+/// The default length of a run, which is one period of the audit. A shorter run would miss the audit, or give it too
+/// much weight.
 const AUDIT_PERIOD_SECONDS: u64 = 300;
+/// How often a *busy* server commits to an unrelated table. A *quiet* one has no writes but the relay's.
 const TICK: Duration = Duration::from_millis(100);
 
 struct Run {
-    /// Percent of a core, for all of the relay's connections.
+    /// The CPU usage of all the relay's backends, in percent of a core.
     server: f64,
-    /// The relay's write transactions.
+    /// The number of the relay's write transactions.
     writes: f64,
 }
 
-/// The cases run concurrently, each on its own server. A busy server commits to an unrelated table ten times per second.
+/// Runs all cases concurrently, each on its own server.
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants_some("tenants/") {
         return;
     }
     let cases = [("wal", "quiet"), ("wal", "busy"), ("table", "quiet"), ("table", "busy")];
     let results = join_all(cases.map(|(mode, load)| {
-        let count = bench.runs;
+        let run_count = bench.runs;
         let runtime = tokio::runtime::Handle::current();
-        tokio::task::spawn_blocking(move || runtime.block_on(measure(mode, load == "busy", count)))
+        tokio::task::spawn_blocking(move || {
+            runtime.block_on(measure(mode, load == "busy", run_count))
+        })
     }));
     for ((mode, load), runs) in cases.into_iter().zip(results.await) {
         let name = format!("tenants/{mode}/{load}");
         let runs = runs.unwrap();
-        report.runs(&format!("{name}/server"), "% of a core", None, &runs, |run| run.server);
-        report.runs(&format!("{name}/writes"), "commits", None, &runs, |run| run.writes);
+        report.record_absolute_median(&format!("{name}/server"), "% of a core", &runs, |run| {
+            run.server
+        });
+        report
+            .record_absolute_median(&format!("{name}/writes"), "commits", &runs, |run| run.writes);
     }
 }
 
-async fn measure(mode: &str, is_busy: bool, count: usize) -> Runs<Run> {
+/// Starts a server with the tenants' tables, and measures a relay whose `source.postgres.mode` is `mode`.
+async fn measure(mode: &str, is_busy: bool, run_count: usize) -> Runs<Run> {
     let postgres = PrivatePostgres::start(Server::Newest, &[("autovacuum", "off")]).await;
     let database = Database::create_on(&postgres.cluster(), "tenants").await;
     for n in 0..TENANTS {
@@ -54,16 +63,18 @@ async fn measure(mode: &str, is_busy: bool, count: usize) -> Runs<Run> {
     }
     database.sql().run("CREATE TABLE unrelated ()").await;
     database.sql().run("ANALYZE").await;
+
     let settings = Settings::stdout(&database)
         .with("source.postgres.mode", mode)
         .with("source.postgres.tables", json!(["tenant_*.outbox"]));
     let mut runs = Runs::none();
-    for _ in 0..count {
+    for _ in 0..run_count {
         runs.measure(&settings, async |settings| run(&database, settings, is_busy).await).await;
     }
     runs
 }
 
+/// Measures one new relay, and then removes its slot and its stored state.
 async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     let settings = settings.clone().with("source.postgres.slot", new_slot());
     let sql = database.sql();
@@ -72,11 +83,14 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     sql.run("ANALYZE").await;
     let mut relay = Relay::streaming(&settings).await;
     sleep(WARM_UP).await;
-    let xid = async || -> f64 {
+
+    let next_xid = async || -> f64 {
         sql.value("SELECT pg_snapshot_xmax(pg_current_snapshot())").await.unwrap().parse().unwrap()
     };
-    let meters = [role, "walsender"].map(|word| Meter::start(format!("postgres: {word} {role}")));
-    let mut expected_xid = xid().await;
+    // A backend's process title has its role and database, which have the same name. A walsender's has that word and its role.
+    let meters =
+        [role, "walsender"].map(|prefix| Meter::start(format!("postgres: {prefix} {role}")));
+    let mut expected_xid = next_xid().await;
     let began = Instant::now();
     while began.elapsed().as_secs() < variable("BENCH_SECONDS", AUDIT_PERIOD_SECONDS) {
         if is_busy {
@@ -85,9 +99,12 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
         }
         sleep(TICK).await;
     }
-    let server =
-        meters.map(Meter::finish).iter().sum::<f64>() * 100.0 / began.elapsed().as_secs_f64();
-    let writes = xid().await - expected_xid;
+
+    let cpu_seconds: f64 = meters.map(Meter::finish).iter().sum();
+    let server = cpu_seconds * 100.0 / began.elapsed().as_secs_f64();
+    // The relay has used every transaction ID that the loop above has not.
+    let writes = next_xid().await - expected_xid;
+
     relay.terminate().await;
     database.drop_slots().await;
     sql.run("DROP SCHEMA pgoutbox CASCADE").await;

@@ -1,4 +1,4 @@
-//! What processes use, by /proc.
+//! Reads the CPU time and memory usage of processes from Linux's `/proc`, for the benchmarks.
 
 use std::collections::HashMap;
 use std::fs;
@@ -7,24 +7,28 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// Clock ticks a second in /proc/PID/stat: 100 on every Linux that Rust runs on.
+/// The unit of CPU time in `/proc/PID/stat`, which is the same on every Linux that Rust runs on.
 const TICKS: f64 = 100.0;
 
-/// CPU seconds of a process so far; `None` once it is gone.
+/// Returns the CPU seconds that a process has used so far, or `None` if it no longer exists.
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The fields are counted from the end of the command name, which is in parentheses and can contain spaces.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let ticks: u64 = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
-    Some(ticks as f64 / TICKS)
+    let user_ticks: u64 = fields.get(11)?.parse().ok()?;
+    let system_ticks: u64 = fields.get(12)?.parse().ok()?;
+    Some((user_ticks + system_ticks) as f64 / TICKS)
 }
 
-/// The idle time of all cores so far, which shows whether a run has saturated the machine.
+/// Returns the idle time of all cores so far, which shows whether a run has saturated the machine.
 pub(crate) fn idle_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap();
-    stat.split_whitespace().skip(4).take(2).map(|ticks| ticks.parse::<f64>().unwrap() / TICKS).sum()
+    // The file begins with `cpu user nice system idle iowait`.
+    let idle_and_iowait = stat.split_whitespace().skip(4).take(2);
+    idle_and_iowait.map(|ticks| ticks.parse::<f64>().unwrap() / TICKS).sum()
 }
 
-/// The peak resident memory of a process, in bytes.
+/// Returns the peak resident memory of a process, in bytes.
 pub(crate) fn peak_memory(pid: u32) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -33,29 +37,29 @@ pub(crate) fn peak_memory(pid: u32) -> f64 {
 
 /// Resets the peak memory of a process that serves several runs, and returns its CPU seconds so far.
 pub(crate) fn restart_count(pid: u32) -> f64 {
+    // The value 5 resets the peak resident set size; see proc(5).
     fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
     cpu_seconds(pid).unwrap()
 }
 
-/// Pids of running processes whose command line contains `words`.
-pub(crate) fn pids_of(words: &str) -> Vec<u32> {
-    let numbers = fs::read_dir("/proc")
+/// Returns the IDs of the running processes whose command line contains `pattern`.
+pub(crate) fn pids_of(pattern: &str) -> Vec<u32> {
+    let all_pids = fs::read_dir("/proc")
         .unwrap()
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
-    numbers
+    all_pids
         .filter(|pid| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            String::from_utf8_lossy(&line).replace('\0', " ").contains(words)
+            String::from_utf8_lossy(&line).replace('\0', " ").contains(pattern)
         })
         .collect()
 }
 
-/// What the threads of a process have used so far, as the scheduler counts it: ticks are too coarse for
-/// a process that rests most of the time. Threads that have ended are not among them.
+/// The scheduler's counters for the threads of a process, except those that have exited. They are more precise than
+/// [`cpu_seconds`], whose clock ticks are too coarse for a mostly idle process.
 pub(crate) struct Usage {
-    /// CPU seconds.
     pub(crate) cpu: f64,
-    /// How often one of them was given a core.
+    /// How often one of the threads was scheduled on a core.
     pub(crate) switches: f64,
 }
 
@@ -63,13 +67,13 @@ impl Usage {
     pub(crate) fn of(pid: u32) -> Self {
         let mut sum = Self { cpu: 0.0, switches: 0.0 };
         for thread in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
-            // Nanoseconds on a core, nanoseconds in wait for one, turns.
+            // The fields are the nanoseconds on a core, the nanoseconds spent waiting for one, and the number of time slices.
             let Ok(text) = fs::read_to_string(thread.unwrap().path().join("schedstat")) else {
                 continue;
             };
-            let figures: Vec<f64> = text.split_whitespace().map(|n| n.parse().unwrap()).collect();
-            sum.cpu += figures[0] / 1e9;
-            sum.switches += figures[2];
+            let fields: Vec<f64> = text.split_whitespace().map(|n| n.parse().unwrap()).collect();
+            sum.cpu += fields[0] / 1e9;
+            sum.switches += fields[2];
         }
         sum
     }
@@ -79,54 +83,63 @@ impl Usage {
     }
 }
 
+/// Returns the name of the default TCP congestion control algorithm.
 pub(crate) fn congestion_control() -> String {
     let name = fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control");
     name.map_or_else(|_| "unknown".to_owned(), |name| name.trim().to_owned())
 }
 
-/// CPU seconds that processes use while this runs, also of those that end meanwhile.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// A meter searches `/proc` for new processes only once in this many samples.
+const SAMPLES_PER_PROCESS_SEARCH: u32 = 5;
+
+/// Measures the CPU time of a group of processes. A thread samples them, so that those that exit meanwhile count too.
 pub(crate) struct Meter {
     stop: Arc<AtomicBool>,
+    /// For each process ID, the CPU seconds when the meter started and at the latest sample.
     used: Arc<Mutex<HashMap<u32, (f64, f64)>>>,
     thread: thread::JoinHandle<()>,
 }
 
 impl Meter {
-    /// Watches the processes whose command lines contain `words`, those that begin later too.
-    pub(crate) fn start(words: String) -> Self {
+    /// Starts measuring the processes whose command lines contain `pattern`, including those that start later.
+    pub(crate) fn start(pattern: String) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let used: Arc<Mutex<HashMap<u32, (f64, f64)>>> = Arc::default();
-        let stopped = Arc::clone(&stop);
-        let seen = Arc::clone(&used);
-        let before: HashMap<u32, f64> =
-            pids_of(&words).into_iter().filter_map(|pid| Some((pid, cpu_seconds(pid)?))).collect();
+        let samples: Arc<Mutex<HashMap<u32, (f64, f64)>>> = Arc::default();
+        let thread_stop = Arc::clone(&stop);
+        let thread_samples = Arc::clone(&samples);
+        let initial_seconds: HashMap<u32, f64> = pids_of(&pattern)
+            .into_iter()
+            .filter_map(|pid| Some((pid, cpu_seconds(pid)?)))
+            .collect();
+
         let thread = thread::spawn(move || {
             let mut pids = Vec::new();
-            for turn in 0u32.. {
-                let last = stopped.load(Ordering::Relaxed);
-                if last || turn.is_multiple_of(5) {
-                    pids = pids_of(&words);
+            for sample_number in 0u32.. {
+                let is_last_sample = thread_stop.load(Ordering::Relaxed);
+                if is_last_sample || sample_number.is_multiple_of(SAMPLES_PER_PROCESS_SEARCH) {
+                    pids = pids_of(&pattern);
                 }
                 for pid in &pids {
-                    if let Some(now) = cpu_seconds(*pid) {
-                        let begun = before.get(pid).copied().unwrap_or(0.0);
-                        seen.lock().unwrap().insert(*pid, (begun, now));
+                    if let Some(latest) = cpu_seconds(*pid) {
+                        let initial = initial_seconds.get(pid).copied().unwrap_or(0.0);
+                        thread_samples.lock().unwrap().insert(*pid, (initial, latest));
                     }
                 }
-                if last {
+                if is_last_sample {
                     return;
                 }
-                thread::sleep(Duration::from_millis(100));
+                thread::sleep(SAMPLE_INTERVAL);
             }
         });
-        Self { stop, used, thread }
+        Self { stop, used: samples, thread }
     }
 
-    /// What they used, together.
+    /// Stops measuring, and returns the CPU seconds that all the processes have used since the start.
     pub(crate) fn finish(self) -> f64 {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
-        let used = self.used.lock().unwrap();
-        used.values().map(|(begun, now)| now - begun).sum()
+        let samples = self.used.lock().unwrap();
+        samples.values().map(|(initial, latest)| latest - initial).sum()
     }
 }

@@ -1,4 +1,5 @@
-//! The loop that people write themselves: select what is unsent, send it, mark it.
+//! Implements the child process `loop`, a typical handwritten outbox poller: it selects unprocessed rows, sends them to
+//! Kafka, and marks them. The benchmarks `polling/…` and `compare/…` compare the relay with it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -12,13 +13,14 @@ use rdkafka::producer::{BaseRecord, ProducerContext, ThreadedProducer};
 use serde_json::{Value, json};
 use tokio_postgres::{Client, NoTls, Statement};
 
-/// Rows at a time, and the pause once there are fewer.
 const BATCH: usize = 100;
+/// How long the loop sleeps after a batch that was not full.
 const PAUSE: Duration = Duration::from_millis(500);
 
 static END: AtomicBool = AtomicBool::new(false);
 
-/// A failed delivery ends the program: nothing that was not acknowledged may get a mark.
+/// A producer context that signals each acknowledged record on its channel. A failed delivery ends the program, because
+/// an unacknowledged row must not be marked.
 struct Acknowledged(Sender<()>);
 
 impl ClientContext for Acknowledged {}
@@ -32,19 +34,21 @@ impl ProducerContext for Acknowledged {
     }
 }
 
-/// `loop URL BROKERS TOPIC TABLE`, until standard input ends.
+/// Runs `loop URL BROKERS TOPIC TABLE` until standard input is closed. Returns the number of sent rows as JSON.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, brokers, topic, table] = arguments else { panic!("loop URL BROKERS TOPIC TABLE") };
     thread::spawn(|| {
         io::copy(&mut io::stdin(), &mut io::sink()).unwrap();
         END.store(true, Ordering::SeqCst);
     });
+
     let (sender, acknowledgements) = mpsc::channel();
     let producer: ThreadedProducer<Acknowledged> = ClientConfig::new()
         .set("bootstrap.servers", brokers)
         .set("enable.idempotence", "true")
         .create_with_context(Acknowledged(sender))
         .unwrap();
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let sent = runtime.block_on(async {
         let (mut client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
@@ -52,10 +56,11 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         let statements = Statements::prepare(&client, table).await;
         let mut sent = 0;
         while !END.load(Ordering::SeqCst) {
-            let found = turn(&mut client, &statements, &producer, &acknowledgements, topic).await;
-            sent += found;
-            // With a pause after each batch it would never send more than 200 events a second.
-            if found < BATCH {
+            let batch_rows =
+                turn(&mut client, &statements, &producer, &acknowledgements, topic).await;
+            sent += batch_rows;
+            // Sleeping after full batches too would limit the loop to 200 events per second.
+            if batch_rows < BATCH {
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -84,7 +89,7 @@ impl Statements {
     }
 }
 
-/// One transaction. Gives how many rows there were.
+/// Selects, sends and marks one batch in a single transaction. Returns the number of its rows.
 async fn turn(
     client: &mut Client,
     statements: &Statements,
@@ -95,12 +100,14 @@ async fn turn(
     let transaction = client.transaction().await.unwrap();
     let rows = transaction.query(&statements.select, &[]).await.unwrap();
     for row in &rows {
-        let (key, payload): (&str, &str) = (row.get(1), row.get(2));
+        let key: &str = row.get(1);
+        let payload: &str = row.get(2);
         let record = BaseRecord::to(topic).key(key).payload(payload);
         producer.send(record).map_err(|(error, _)| error).unwrap();
     }
+
     if !rows.is_empty() {
-        // Not `flush`, which in rust-rdkafka takes 100 ms however soon the broker responds.
+        // Count the acknowledgements, because rust-rdkafka's `flush` takes 100 ms however soon the broker responds.
         for _ in &rows {
             acknowledgements.recv_timeout(Duration::from_secs(60)).unwrap();
         }

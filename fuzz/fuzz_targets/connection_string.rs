@@ -1,3 +1,5 @@
+//! Fuzzes the parser of PostgreSQL connection strings, which must neither panic nor reveal a password.
+
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::connection_string(bytes));

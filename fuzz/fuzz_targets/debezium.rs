@@ -1,3 +1,6 @@
+//! Fuzzes the import of a Debezium connector's configuration. It must either fail, or produce valid YAML that does not
+//! contain the database password.
+
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::debezium(bytes));
