@@ -1,6 +1,8 @@
-//! What it costs everybody else that some events are refused: one relay, first without a fault, then with it.
+//! Measures how rejected events affect the other events, the relay and the database. These are most of the benchmarks
+//! `parking/…`.
 //!
-//! `BENCH_FAULT_SECONDS` is how long the fault lasts.
+//! One relay runs through four phases under the same load: a warm-up, a baseline without a fault, a fault in which the
+//! broker rejects some events, and the drain of the parked events. `BENCH_FAULT_SECONDS` is how long the fault lasts.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -15,118 +17,147 @@ use crate::steady::{WARM_UP, number};
 use crate::support::{PrivateRabbit, Rabbit, RabbitVersion, Relay};
 use crate::usage;
 
-/// Most seconds that it is measured without a fault, and how long the fault lasts where nobody says more.
+/// The default length of the fault, and the maximum length of the baseline.
 const CALM: u64 = 30;
 
-/// A third of the load is for a destination that takes nothing: 150,000 events in ten minutes, which may all be parked.
+// These are the indexes of the phases in the consumer's statistics. Phase 0 is the warm-up.
+const BASELINE_PHASE: usize = 1;
+const FAULT_PHASE: usize = 2;
+const DRAIN_PHASE: usize = 3;
+
+/// A third of this load is rejected. That is 150,000 events in ten minutes, which all fit into the store.
 const ONE_DESTINATION: Load = Load { rate: 750, one_in: 3, keys: 10_000 };
-/// Of so many keys that hardly any event waits behind another.
+/// A tenth of this load is rejected. It has so many keys that hardly any event waits behind a rejected one.
 const ONE_IN_TEN: Load = Load { rate: 1000, one_in: 10, keys: 1_000_000 };
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants_some("parking/") {
         return;
     }
-    // What its table costs is the server's everyday life; what a checkpoint costs is another matter.
+
+    // Vacuuming the table of parked events is part of the cost of parking. The full-page writes after a checkpoint are not.
     bench.database.sql().set("autovacuum", "on").await;
     bench.database.sql().set("full_page_writes", "off").await;
     if report.wants("parking/kafka") {
-        let scene = Scene::new(bench, "parking_kafka", Refuser::topic(bench).await).await;
-        compare(report, "parking/kafka", scene, ONE_DESTINATION).await;
+        let fixture = Scene::new(bench, "parking_kafka", Refuser::topic(bench).await).await;
+        compare(report, "parking/kafka", fixture, ONE_DESTINATION).await;
     }
     if report.wants("parking/rabbitmq") {
         let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
-        let refuser = Refuser::queue(Rabbit::create_on(node.node(), "parking"));
-        let scene = Scene::new(bench, "parking_rabbitmq", refuser).await;
-        compare(report, "parking/rabbitmq", scene, ONE_DESTINATION).await;
+        let destination = Refuser::queue(Rabbit::create_on(node.node(), "parking"));
+        let fixture = Scene::new(bench, "parking_rabbitmq", destination).await;
+        compare(report, "parking/rabbitmq", fixture, ONE_DESTINATION).await;
     }
     if report.wants("parking/tenth/topic") {
-        let scene = Scene::new(bench, "parking_topic", Refuser::topic(bench).await).await;
-        compare(report, "parking/tenth/topic", scene, ONE_IN_TEN).await;
+        let fixture = Scene::new(bench, "parking_topic", Refuser::topic(bench).await).await;
+        compare(report, "parking/tenth/topic", fixture, ONE_IN_TEN).await;
     }
     if report.wants("parking/tenth/size") {
-        let scene = Scene::new(bench, "parking_size", Refuser::size(bench).await).await;
-        compare(report, "parking/tenth/size", scene, ONE_IN_TEN).await;
+        let fixture = Scene::new(bench, "parking_size", Refuser::size(bench).await).await;
+        compare(report, "parking/tenth/size", fixture, ONE_IN_TEN).await;
     }
 }
 
-/// What one phase took.
+/// The resources that one phase has used.
 struct Phase {
-    /// Microseconds of the relay for an event.
+    /// The relay's CPU microseconds per event.
     cpu: f64,
-    /// Bytes of the server for an event.
+    /// The server's WAL bytes per event.
     wal: f64,
-    /// Most seconds that the confirmed position was behind.
+    /// The slot's largest lag, in seconds.
     lag: f64,
-    /// Producers that were given up.
+    /// How often the Kafka sink has replaced a producer.
     replaced: f64,
-    /// Peak of the relay so far, in MiB.
+    /// The relay's peak memory since its start, in MiB.
     memory: f64,
 }
 
-async fn compare(report: &mut Report, name: &str, scene: Scene<'_>, load: Load) {
-    let mut relay = Relay::streaming(&scene.settings).await;
-    let mut consumer = scene.consumer(WELL);
-    scene.write(load, WARM_UP).await;
-    scene.settled().await;
-    let seconds = variable("BENCH_FAULT_SECONDS", CALM);
-    let before = seconds.min(CALM);
-    let calm = phase(&scene, &relay, &mut consumer, load, before, scene.refuse_nothing()).await;
-    let ill = phase(&scene, &relay, &mut consumer, load, seconds, scene.refuse()).await;
-    let parked = scene.parked().await;
-    consumer.say("begin");
-    let drained = drain(&scene, &mut relay, async || scene.write(load, 5).await).await;
+/// Runs all phases, and reports the fault and the drain with the baseline as their reference.
+async fn compare(report: &mut Report, name: &str, fixture: Scene<'_>, load: Load) {
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    let mut consumer = fixture.consumer(WELL);
+    fixture.write(load, WARM_UP).await;
+    fixture.settled().await;
+
+    let fault_seconds = variable("BENCH_FAULT_SECONDS", CALM);
+    let baseline_seconds = fault_seconds.min(CALM);
+    let baseline =
+        phase(&fixture, &relay, &mut consumer, load, baseline_seconds, fixture.refuse_nothing())
+            .await;
+    let fault = phase(&fixture, &relay, &mut consumer, load, fault_seconds, fixture.refuse()).await;
+    let parked = fixture.parked().await;
+
+    consumer.begin_phase();
+    let seconds_per_write = 5;
+    let drain_time =
+        drain(&fixture, &mut relay, async || fixture.write(load, seconds_per_write).await).await;
     let memory = peak(&relay);
     relay.terminate().await;
 
-    let seen = scene.judge(WELL, consumer).await;
-    let mut figure = |part: &str, unit: &str, value: f64, reference: Option<f64>| {
-        report.figure(&format!("{name}/{part}"), value, unit, reference);
+    let statistics = fixture.judge(WELL, consumer).await;
+    let mut record = |metric: &str, unit: &str, value: f64, reference: Option<f64>| {
+        report.figure(&format!("{name}/{metric}"), value, unit, reference);
     };
-    let of = |phase: usize, part: &str| number(&seen["phases"][phase], part);
-    for (part, unit) in [("rate", "events/s"), ("p50", "ms"), ("p99", "ms"), ("most", "ms")] {
-        figure(part, unit, of(2, part), Some(of(1, part)));
+    let phase_statistic = |phase: usize, metric: &str| number(&statistics["phases"][phase], metric);
+    // `most` is the maximum latency.
+    for (metric, unit) in [("rate", "events/s"), ("p50", "ms"), ("p99", "ms"), ("most", "ms")] {
+        record(
+            metric,
+            unit,
+            phase_statistic(FAULT_PHASE, metric),
+            Some(phase_statistic(BASELINE_PHASE, metric)),
+        );
     }
-    figure("cpu", "us/event", ill.cpu, Some(calm.cpu));
-    figure("wal", "bytes/event", ill.wal, Some(calm.wal));
-    figure("lag", "s", ill.lag, Some(calm.lag));
-    figure("memory", "MiB", ill.memory, Some(calm.memory));
-    figure("producers", "replaced", ill.replaced, None);
-    figure("parked", "events", parked, None);
-    figure("drained", "s", drained.as_secs_f64(), None);
-    figure("drained/p99", "ms", of(3, "p99"), Some(of(1, "p99")));
-    figure("drained/memory", "MiB", memory, None);
-    figure("repeated", "events", number(&seen, "repeated"), None);
+    record("cpu", "us/event", fault.cpu, Some(baseline.cpu));
+    record("wal", "bytes/event", fault.wal, Some(baseline.wal));
+    record("lag", "s", fault.lag, Some(baseline.lag));
+    record("memory", "MiB", fault.memory, Some(baseline.memory));
+    record("producers", "replaced", fault.replaced, None);
+    record("parked", "events", parked, None);
+    record("drained", "s", drain_time.as_secs_f64(), None);
+    record(
+        "drained/p99",
+        "ms",
+        phase_statistic(DRAIN_PHASE, "p99"),
+        Some(phase_statistic(BASELINE_PHASE, "p99")),
+    );
+    record("drained/memory", "MiB", memory, None);
+    record("repeated", "events", number(&statistics, "repeated"), None);
+
+    // The scenario with a size limit has only one topic, which is already verified.
     if !name.ends_with("size") {
-        scene.judge(ILL, scene.consumer(ILL)).await;
+        fixture.judge(ILL, fixture.consumer(ILL)).await;
     }
-    scene.end().await;
+    fixture.end().await;
 }
 
-/// Writes for so many seconds, and lets `fault` happen near the beginning.
+/// Writes `load` for `seconds`, runs `fault` two seconds after the start, and waits until all events are confirmed.
 async fn phase(
-    scene: &Scene<'_>,
+    fixture: &Scene<'_>,
     relay: &Relay,
     consumer: &mut Client,
     load: Load,
     seconds: u64,
     fault: impl Future<Output = ()>,
 ) -> Phase {
-    let sql = scene.bench.database.sql();
-    let wal = async || {
+    let sql = fixture.bench.database.sql();
+    let wal_bytes = async || {
         let written = "SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')";
         sql.value(written).await.unwrap().parse::<f64>().unwrap()
     };
-    let cpu = || usage::cpu_seconds(relay.pid()).unwrap();
-    let replaced = || relay.log().matches("replacing the producer").count() as f64;
-    let before = (cpu(), wal().await, replaced());
-    consumer.say("begin");
+    let cpu_seconds = || usage::cpu_seconds(relay.pid()).unwrap();
+    let replaced_producers = || relay.log().matches("replacing the producer").count() as f64;
+    let cpu_before = cpu_seconds();
+    let wal_before = wal_bytes().await;
+    let replaced_before = replaced_producers();
+
+    consumer.begin_phase();
     let mut lag: f64 = 0.0;
-    let watch = async {
+    let track_max_lag = async {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let now = relay.metric("pgoutbox_slot_lag_seconds", &[]).await;
-            lag = lag.max(now.unwrap_or_default());
+            let current_lag = relay.metric("pgoutbox_slot_lag_seconds", &[]).await;
+            lag = lag.max(current_lag.unwrap_or_default());
         }
     };
     let work = async {
@@ -134,45 +165,50 @@ async fn phase(
             tokio::time::sleep(Duration::from_secs(2)).await;
             fault.await;
         };
-        tokio::join!(scene.write(load, seconds), fault);
-        scene.settled().await;
+        tokio::join!(fixture.write(load, seconds), fault);
+        fixture.settled().await;
     };
     tokio::select! {
         () = work => {}
-        () = watch => {}
+        () = track_max_lag => {}
     }
+
     let events = (load.rate * seconds) as f64;
     Phase {
-        cpu: (cpu() - before.0) * 1e6 / events,
-        wal: (wal().await - before.1) / events,
+        cpu: (cpu_seconds() - cpu_before) * 1e6 / events,
+        wal: (wal_bytes().await - wal_before) / events,
         lag,
-        replaced: replaced() - before.2,
+        replaced: replaced_producers() - replaced_before,
         memory: peak(relay),
     }
 }
 
-/// Mends what was wrong, and lets `live` go on until nothing is parked any more. Gives how long that took.
-pub(crate) async fn drain(scene: &Scene<'_>, relay: &mut Relay, live: impl AsyncFn()) -> Duration {
+/// Ends the fault, and calls `write_live_events` repeatedly until nothing is parked or held. Returns how long that took.
+pub(crate) async fn drain(
+    fixture: &Scene<'_>,
+    relay: &mut Relay,
+    write_live_events: impl AsyncFn(),
+) -> Duration {
     let is_over = Cell::new(false);
     let drain = async {
-        scene.mend().await;
-        let begun = Instant::now();
-        let is_empty = |it: &Value| it["parked"]["events"] == 0 && it["parked"]["waiting"] == 0;
+        fixture.mend().await;
+        let started_at = Instant::now();
+        let is_empty =
+            |status: &Value| status["parked"]["events"] == 0 && status["parked"]["waiting"] == 0;
         relay.wait_status("an end of the parking", is_empty).await;
         is_over.set(true);
-        begun.elapsed()
+        started_at.elapsed()
     };
     let live = async {
         while !is_over.get() {
-            live().await;
+            write_live_events().await;
         }
     };
     let (took, ()) = tokio::join!(drain, live);
-    scene.settled().await;
+    fixture.settled().await;
     took
 }
 
-/// In MiB.
 pub(crate) fn peak(relay: &Relay) -> f64 {
     relay.peak_memory() as f64 / (1024.0 * 1024.0)
 }

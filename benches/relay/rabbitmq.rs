@@ -1,6 +1,7 @@
-//! The relay against a plain lapin client with the same limits: 1,000 unconfirmed messages, and one per key.
+//! Compares the RabbitMQ sink with a plain lapin client that has the same limits: 1,000 unconfirmed messages, and by
+//! default one per key. These are the benchmarks `rabbitmq/…`.
 //!
-//! Nobody reads the queues. Each run counts the confirms of `BENCH_SECONDS`, after a warm-up.
+//! The queues have no consumer. After a warm-up, each run counts the publisher confirms for `BENCH_SECONDS`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,39 +19,51 @@ use crate::support::{PrivateRabbit, QueueKind, Rabbit, RabbitVersion, Relay, Set
 use crate::usage::Usage;
 
 const QUEUE: &str = "bench";
+/// The routing key, or its first word if the event's ID follows. It is also the events' aggregate type.
 pub(crate) const KEY: &str = "bench";
 pub(crate) const WARM_UP: Duration = Duration::from_secs(1);
 const DELIVERED: &str = "pgoutbox_events_delivered_total";
 
-const QUEUES: [(&str, QueueKind); 2] =
-    [("quorum", QueueKind::Quorum), ("classic", QueueKind::Classic)];
+const QUORUM_QUEUE: (&str, QueueKind) = ("quorum", QueueKind::Quorum);
+const CLASSIC_QUEUE: (&str, QueueKind) = ("classic", QueueKind::Classic);
+const DEFAULT_KEY_COUNT: u64 = 10_000;
+/// The value of [`Scenario::rate`] for a backlog, which is written beforehand and delivered as fast as possible.
+const BACKLOG_RATE: u64 = 0;
 
 #[derive(Clone, Copy)]
 struct Scenario {
-    /// Events per second, or 0 for a backlog.
+    /// The events per second, or [`BACKLOG_RATE`].
     rate: u64,
+    /// The queue type's name in the report, and the type itself.
     queue: (&'static str, QueueKind),
     round_trip_millis: u64,
+    /// The number of ordering keys.
     keys: u64,
     unconfirmed_per_key: u64,
-    /// The routing key ends with the event's ID.
+    /// Whether each routing key ends with the event's ID, which needs a topic exchange.
     has_ids: bool,
 }
 
 impl Default for Scenario {
     fn default() -> Self {
-        let queue = QUEUES[0];
-        let keys = 10_000;
-        Self { rate: 0, queue, round_trip_millis: 0, keys, unconfirmed_per_key: 1, has_ids: false }
+        Self {
+            rate: BACKLOG_RATE,
+            queue: QUORUM_QUEUE,
+            round_trip_millis: 0,
+            keys: DEFAULT_KEY_COUNT,
+            unconfirmed_per_key: 1,
+            has_ids: false,
+        }
     }
 }
 
 struct Run {
     per_second: f64,
-    /// The client's, in microseconds per event.
+    /// The CPU microseconds per event of the relay or the plain client.
     cpu: f64,
-    /// The mean from the commit, or the due time, to the confirm.
+    /// The mean time until an event's confirm, from its commit or from when the plain client was due to send it.
     latency_millis: f64,
+    /// The relay's peak memory, or 0 for the plain client, whose memory is not measured.
     peak_mebibytes: f64,
 }
 
@@ -58,8 +71,13 @@ pub(crate) fn seconds() -> u64 {
     variable("BENCH_SECONDS", 5)
 }
 
-pub(crate) fn exchange(has_ids: bool) -> &'static str {
-    if has_ids { "topic" } else { "direct" }
+fn backlog_rows(bench: &Bench) -> u64 {
+    bench.rows / 4
+}
+
+/// Returns the name of the exchange to use, which is also its type.
+pub(crate) fn exchange(routes_by_id: bool) -> &'static str {
+    if routes_by_id { "topic" } else { "direct" }
 }
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
@@ -68,17 +86,21 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
     let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
     let rabbit = Rabbit::create_on(node.node(), "bench");
-    for kind in [false, true].map(exchange) {
+    for routes_by_id in [false, true] {
+        let kind = exchange(routes_by_id);
         rabbit.create_exchange(kind, kind, json!({}));
     }
+
     let mut scenarios = scenarios();
     scenarios.retain(|it| report.wants(&it.name()));
-    let backlogs = scenarios.iter().filter(|it| it.rate == 0);
+    // Backlog scenarios with the same number of keys share one table.
+    let backlogs = scenarios.iter().filter(|it| it.is_backlog());
     for keys in backlogs.map(|it| it.keys).collect::<BTreeSet<_>>() {
         let table = format!("keys_{keys}");
         create(bench, &table).await;
-        bench.database.sql().run(&insert(&table, keys, bench.rows / 4)).await;
+        bench.database.sql().run(&insert(&table, keys, backlog_rows(bench))).await;
     }
+
     for scenario in scenarios {
         scenario.compare(bench, report, &rabbit).await;
     }
@@ -90,21 +112,31 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 
 fn scenarios() -> Vec<Scenario> {
     let mut all = Vec::new();
-    for (rate, queue) in [0, 1000].into_iter().flat_map(|rate| QUEUES.map(|it| (rate, it))) {
-        let usual = Scenario { rate, queue, ..Scenario::default() };
-        for round_trip_millis in [0, 2, 20] {
-            all.extend([10_000, 100, 1].map(|keys| Scenario { round_trip_millis, keys, ..usual }));
+    for rate in [BACKLOG_RATE, 1000] {
+        for queue in [QUORUM_QUEUE, CLASSIC_QUEUE] {
+            let base = Scenario { rate, queue, ..Scenario::default() };
+            for round_trip_millis in [0, 2, 20] {
+                all.extend([10_000, 100, 1].map(|keys| Scenario {
+                    round_trip_millis,
+                    keys,
+                    ..base
+                }));
+            }
+            all.push(Scenario { has_ids: true, ..base });
+            all.push(Scenario { keys: 1, unconfirmed_per_key: 32, round_trip_millis: 2, ..base });
         }
-        all.push(Scenario { has_ids: true, ..usual });
-        all.push(Scenario { keys: 1, unconfirmed_per_key: 32, round_trip_millis: 2, ..usual });
     }
     all
 }
 
 impl Scenario {
+    fn is_backlog(self) -> bool {
+        self.rate == BACKLOG_RATE
+    }
+
     fn name(self) -> String {
         let Self { queue: (queue, _), round_trip_millis, keys, .. } = self;
-        let load = if self.rate == 0 { "backlog" } else { "steady" };
+        let load = if self.is_backlog() { "backlog" } else { "steady" };
         let variant = match (self.has_ids, self.unconfirmed_per_key) {
             (true, _) => "/ids".to_owned(),
             (false, 1) => String::new(),
@@ -113,6 +145,7 @@ impl Scenario {
         format!("rabbitmq/{load}/{keys}keys/{queue}/{round_trip_millis}ms{variant}")
     }
 
+    /// Runs the plain client and the relay alternately, and reports the relay with the client as its reference.
     async fn compare(self, bench: &Bench, report: &mut Report, rabbit: &Rabbit) {
         let round_trip = Duration::from_millis(self.round_trip_millis);
         let proxy = Delay::start(rabbit.node().port, round_trip).await;
@@ -120,37 +153,41 @@ impl Scenario {
         let url = rabbit.relay_url_through(port);
         let table = self.table(bench).await;
         let settings = self.settings(bench, rabbit, &table, &url);
-        let mut plain = Vec::new();
+
+        let mut plain_runs = Vec::new();
         let mut runs = Runs::none();
         for _ in 0..bench.runs {
             self.recreate_queue(rabbit);
-            plain.push(self.plain_client(&url).await);
+            plain_runs.push(self.plain_client(&url).await);
             let relay = async |settings: &Settings| {
                 self.recreate_queue(rabbit);
                 self.relay(bench, settings, &table).await
             };
             runs.measure(&settings, relay).await;
         }
-        if self.rate > 0 {
+        if !self.is_backlog() {
             drop_slot(bench, &table).await;
         }
+
         let name = self.name();
-        let mut figure = |suffix: &str, unit: &str, of: fn(&Run) -> f64| {
-            let reference = Some(median(plain.iter().map(of).collect())).filter(|it| *it > 0.0);
-            report.runs(&format!("{name}{suffix}"), unit, reference, &runs, of);
+        let mut record = |suffix: &str, unit: &str, value_of: fn(&Run) -> f64| {
+            let plain_median = median(plain_runs.iter().map(value_of).collect());
+            // A value of 0 was not measured.
+            let reference = (plain_median > 0.0).then_some(plain_median);
+            report.runs(&format!("{name}{suffix}"), unit, reference, &runs, value_of);
         };
-        figure("", "events/s", |run| run.per_second);
-        figure("/cpu", "us/event", |run| run.cpu);
-        if self.rate == 0 {
-            figure("/peak", "MiB", |run| run.peak_mebibytes);
+        record("", "events/s", |run| run.per_second);
+        record("/cpu", "us/event", |run| run.cpu);
+        if self.is_backlog() {
+            record("/peak", "MiB", |run| run.peak_mebibytes);
         } else {
-            figure("/latency", "ms", |run| run.latency_millis);
+            record("/latency", "ms", |run| run.latency_millis);
         }
     }
 
-    /// It has a publication and a slot of the same name.
+    /// Returns the shared table of a backlog, or else creates an empty one. Its publication and slot have the same name.
     async fn table(self, bench: &Bench) -> String {
-        if self.rate == 0 {
+        if self.is_backlog() {
             return format!("keys_{}", self.keys);
         }
         let table = new_slot();
@@ -160,7 +197,8 @@ impl Scenario {
 
     fn recreate_queue(self, rabbit: &Rabbit) {
         rabbit.node().management.delete(&["queues", rabbit.name(), QUEUE]);
-        rabbit.create_queue(QUEUE, self.queue.1, json!({}));
+        let (_, queue_kind) = self.queue;
+        rabbit.create_queue(QUEUE, queue_kind, json!({}));
         let pattern = if self.has_ids { format!("{KEY}.*") } else { KEY.to_owned() };
         rabbit.bind(exchange(self.has_ids), QUEUE, &pattern);
     }
@@ -181,15 +219,17 @@ impl Scenario {
 
     async fn plain_client(self, url: &str) -> Run {
         let numbers = [self.keys, self.unconfirmed_per_key, self.rate, self.has_ids.into()];
-        let [keys, limit, rate, has_ids] = &numbers.map(|it| it.to_string());
-        let sent = Client::start("publish", &[url, keys, limit, rate, has_ids]).finish().await;
+        let [keys, limit, rate, routes_by_id] = &numbers.map(|it| it.to_string());
+        let result =
+            Client::start("publish", &[url, keys, limit, rate, routes_by_id]).finish().await;
         let [per_second, cpu, latency_millis] =
-            ["rate", "cpu", "latency"].map(|name| number(&sent, name));
+            ["rate", "cpu", "latency"].map(|name| number(&result, name));
         Run { per_second, cpu, latency_millis, peak_mebibytes: 0.0 }
     }
 
     async fn relay(self, bench: &Bench, settings: &Settings, table: &str) -> Run {
-        if self.rate > 0 {
+        if !self.is_backlog() {
+            // Discard the events of the previous run.
             let skip =
                 format!("SELECT pg_replication_slot_advance('{table}', pg_current_wal_lsn())");
             bench.database.sql().run(&format!("TRUNCATE {table}")).await;
@@ -199,6 +239,7 @@ impl Scenario {
         let settings = settings.clone().with("source.postgres.slot", slot.as_str());
         Relay::init(&settings, &bench.database.admin_url());
         let mut relay = Relay::streaming(&settings).await;
+
         let write = async {
             let keys = self.keys;
             let insert = format!(
@@ -206,38 +247,57 @@ impl Scenario {
                  SELECT gen_random_uuid(), '{KEY}', floor(random() * {keys})::text, 'Happened', {PAYLOAD}
                  FROM generate_series(1, 1) AS n"
             );
-            if self.rate > 0 {
-                write_by(bench, self.rate, 1, WARM_UP.as_secs() + seconds() + 1, |_| {
+            if !self.is_backlog() {
+                let events_per_transaction = 1;
+                // The load outlasts the measurement by a second.
+                let load_seconds = WARM_UP.as_secs() + seconds() + 1;
+                write_by(bench, self.rate, events_per_transaction, load_seconds, |_| {
                     insert.clone()
                 })
                 .await;
             }
         };
         let ((), run) = tokio::join!(write, measure(&relay));
-        assert!(relay.counter(DELIVERED, &[]).await < (bench.rows / 4) as f64, "raise BENCH_ROWS");
+
+        // The rate would be too low if the backlog had run out during the measurement.
+        assert!(
+            relay.counter(DELIVERED, &[]).await < backlog_rows(bench) as f64,
+            "raise BENCH_ROWS"
+        );
         relay.kill();
         drop_slot(bench, &slot).await;
         run
     }
 }
 
+/// The relay's cumulative counters at one moment.
+struct Sample {
+    delivered: f64,
+    at: Instant,
+    usage: Usage,
+    total_latency_seconds: f64,
+}
+
+/// Waits for the first delivery and the warm-up, and then measures the running relay.
 async fn measure(relay: &Relay) -> Run {
     let sample = async || {
         let delivered = relay.counter(DELIVERED, &[]).await;
         let at = Instant::now();
         let usage = Usage::of(relay.pid());
-        (delivered, at, usage, relay.counter("pgoutbox_delivery_seconds_sum", &[]).await)
+        let total_latency_seconds = relay.counter("pgoutbox_delivery_seconds_sum", &[]).await;
+        Sample { delivered, at, usage, total_latency_seconds }
     };
     reached(relay, DELIVERED, 1.0).await;
     sleep(WARM_UP).await;
     let first = sample().await;
     sleep(Duration::from_secs(seconds())).await;
     let last = sample().await;
-    let events = last.0 - first.0;
+
+    let events = last.delivered - first.delivered;
     Run {
-        per_second: events / (last.1 - first.1).as_secs_f64(),
-        cpu: last.2.since(&first.2).cpu * 1e6 / events,
-        latency_millis: (last.3 - first.3) * 1e3 / events,
+        per_second: events / (last.at - first.at).as_secs_f64(),
+        cpu: last.usage.since(&first.usage).cpu * 1e6 / events,
+        latency_millis: (last.total_latency_seconds - first.total_latency_seconds) * 1e3 / events,
         peak_mebibytes: relay.peak_memory() as f64 / (1024.0 * 1024.0),
     }
 }
@@ -248,6 +308,7 @@ async fn create(bench: &Bench, table: &str) {
     create_slot(sql, table, table).await;
 }
 
+/// Returns the SQL that commits `count` events in transactions of ten, spread over `keys` ordering keys.
 fn insert(table: &str, keys: u64, count: u64) -> String {
     format!(
         "DO $$ BEGIN
@@ -262,23 +323,25 @@ fn insert(table: &str, keys: u64, count: u64) -> String {
     )
 }
 
-/// Most memory while the broker blocks its publishers for a minute under load.
+/// Reports the relay's peak memory when a memory alarm blocks RabbitMQ's publishers for a minute under load.
 async fn blocked(bench: &Bench, report: &mut Report, node: &PrivateRabbit, rabbit: &Rabbit) {
-    let scenario = Scenario { queue: QUEUES[1], ..Scenario::default() };
+    let scenario = Scenario { queue: CLASSIC_QUEUE, ..Scenario::default() };
     scenario.recreate_queue(rabbit);
     let table = "rabbit_blocked";
     create(bench, table).await;
     let settings = scenario.settings(bench, rabbit, table, &rabbit.relay_url());
     Relay::init(&settings, &bench.database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
+
     node.node().set_memory_alarm(true);
     let count = (bench.rows as f64 * 0.3) as u64;
-    let begun = Instant::now();
-    bench.database.sql().run(&insert(table, 10_000, count)).await;
-    tokio::time::sleep(Duration::from_secs(60).saturating_sub(begun.elapsed())).await;
+    let started_at = Instant::now();
+    bench.database.sql().run(&insert(table, DEFAULT_KEY_COUNT, count)).await;
+    tokio::time::sleep(Duration::from_secs(60).saturating_sub(started_at.elapsed())).await;
     node.node().set_memory_alarm(false);
+
     reached(&relay, "pgoutbox_events_delivered_total", count as f64).await;
     let peak = relay.peak_memory() as f64 / (1024.0 * 1024.0);
-    report.figure("rabbitmq/memory/blocked", peak, "MiB", None);
+    report.record_absolute("rabbitmq/memory/blocked", peak, "MiB");
     relay.terminate().await;
 }

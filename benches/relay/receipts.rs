@@ -1,4 +1,4 @@
-//! What receipts cost: each figure is measured with them, and its reference without them.
+//! Measures what receipts cost, in the benchmarks `receipts/…`. Each runs with receipts, and without them as its reference.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +14,10 @@ const DELIVERED: &str = "pgoutbox_events_delivered_total";
 const WAL: &str = "SELECT pg_current_wal_insert_lsn() - '0/0'";
 const STORED: &str = "SELECT pg_total_relation_size('pgoutbox.receipts')";
 const NEXT_XID: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())";
-/// The values of `source.postgres.receipts`, in the order of a [`Pair`].
+/// The values of `source.postgres.receipts`, in the order of [`RunsByMode`].
 const MODES: [&str; 2] = ["on", "off"];
 
-/// Runs with and without receipts.
+/// The results of the runs with receipts, followed by those of the runs without.
 type Pair<T> = [Vec<T>; 2];
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
@@ -32,8 +32,15 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
 }
 
-fn compare<T>(report: &mut Report, name: &str, unit: &str, runs: &Pair<T>, of: impl Fn(&T) -> f64) {
-    let [with, without] = runs.each_ref().map(|runs| median(runs.iter().map(&of).collect()));
+/// Reports the median of `value_of` with receipts, and uses the median without them as the reference.
+fn compare<T>(
+    report: &mut Report,
+    name: &str,
+    unit: &str,
+    runs: &Pair<T>,
+    value_of: impl Fn(&T) -> f64,
+) {
+    let [with, without] = runs.each_ref().map(|runs| median(runs.iter().map(&value_of).collect()));
     report.figure(&format!("receipts/{name}"), with, unit, Some(without));
 }
 
@@ -41,14 +48,18 @@ pub(crate) async fn number(bench: &Bench, query: &str) -> f64 {
     bench.database.sql().value(query).await.unwrap().parse().unwrap()
 }
 
+/// Measures the delivery of a backlog: its rate, the CPU time, and the WAL of the application and the relay together.
 async fn backlog(bench: &Bench, report: &mut Report) {
     let before = number(bench, WAL).await;
     let rows = bench.rows as f64;
-    let workload = bench.write("receipts_backlog", 10, "").await;
+    let rows_per_transaction = 10;
+    let extra_columns = "";
+    let workload = bench.write("receipts_backlog", rows_per_transaction, extra_columns).await;
     let application_wal = number(bench, WAL).await - before;
     let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
-    // Warms up the servers.
+    // This run only warms up the servers.
     drain::relay(bench, &workload, &settings, Place::Slot).await;
+
     let mut runs = Pair::default();
     let mut old = Vec::new();
     for _ in 0..bench.runs {
@@ -61,58 +72,76 @@ async fn backlog(bench: &Bench, report: &mut Report) {
             let settings = settings.clone().with("source.postgres.receipts", mode);
             let before = number(bench, WAL).await;
             let run = drain::relay(bench, &workload, &settings, Place::Slot).await;
-            runs.push((run, application_wal + number(bench, WAL).await - before));
+            let wal_bytes = application_wal + number(bench, WAL).await - before;
+            runs.push((run, wal_bytes));
         }
     }
-    compare(report, "backlog", "rows/s", &runs, |run| run.0.rows_a_second);
-    compare(report, "backlog/cpu", "us/event", &runs, |run| run.0.cpu[0] * 1e6 / rows);
-    compare(report, "backlog/wal", "B/event", &runs, |run| run.1 / rows);
+
+    let cpu_micros_per_event = |run: &drain::Run| run.reader_cpu_seconds * 1e6 / rows;
+    compare(report, "backlog", "rows/s", &runs, |(run, _)| run.rows_a_second);
+    compare(report, "backlog/cpu", "us/event", &runs, |(run, _)| cpu_micros_per_event(run));
+    compare(report, "backlog/wal", "B/event", &runs, |(_, wal_bytes)| wal_bytes / rows);
+
+    // Compare this build without receipts with the build in `BENCH_OLD`.
     let [_, without] = runs;
-    let builds = Runs { new: without.into_iter().map(|run| run.0).collect(), old };
-    report.runs("receipts/backlog/off", "rows/s", None, &builds, |run| run.rows_a_second);
+    let builds = Runs { new: without.into_iter().map(|(run, _)| run).collect(), old };
     report
-        .runs("receipts/backlog/off/cpu", "us/event", None, &builds, |run| run.cpu[0] * 1e6 / rows);
+        .record_absolute_median("receipts/backlog/off", "rows/s", &builds, |run| run.rows_a_second);
+    report.record_absolute_median(
+        "receipts/backlog/off/cpu",
+        "us/event",
+        &builds,
+        cpu_micros_per_event,
+    );
     drop_slot(bench, &workload.slot).await;
 }
 
-/// Per event at 1,000 events/s.
+/// The costs of one run at 1,000 events per second. All but `idle_writes` are per event.
 struct Steady {
     cpu_seconds: f64,
     wal_bytes: f64,
+    /// The growth of the table of receipts.
     stored_bytes: f64,
-    /// Transactions that wrote while the relay was idle afterwards.
+    /// The number of write transactions in ten idle seconds after the load.
     idle_writes: f64,
 }
 
 async fn steady(bench: &Bench, report: &mut Report) {
     let mut runs = Pair::default();
-    for turn in 0..bench.runs {
+    for round in 0..bench.runs {
         for (mode, runs) in MODES.into_iter().zip(&mut runs) {
-            runs.push(steady_run(bench, &format!("receipts_{mode}_{turn}"), mode).await);
+            runs.push(steady_run(bench, &format!("receipts_{mode}_{round}"), mode).await);
         }
     }
     compare(report, "steady/cpu", "us/event", &runs, |run| run.cpu_seconds * 1e6);
     compare(report, "steady/wal", "B/event", &runs, |run| run.wal_bytes);
-    let largest = |of: fn(&Steady) -> f64| runs[0].iter().map(of).fold(0.0, f64::max);
-    report.figure("receipts/steady/stored", largest(|run| run.stored_bytes), "B/event", None);
+    let [with_receipts, _] = &runs;
+    let max_stored_bytes = with_receipts.iter().map(|run| run.stored_bytes).fold(0.0, f64::max);
+    report.record_absolute("receipts/steady/stored", max_stored_bytes, "B/event");
     compare(report, "steady/idle", "writes", &runs, |run| run.idle_writes);
 }
 
 async fn steady_run(bench: &Bench, table: &str, mode: &str) -> Steady {
     let (_topics, settings) = steady::scene(bench, table).await;
     let mut relay = Relay::streaming(&settings.with("source.postgres.receipts", mode)).await;
-    let warm = steady::write(bench, table, 1000, 1, steady::WARM_UP).await;
-    reached(&relay, DELIVERED, warm as f64).await;
-    let wal = number(bench, WAL).await;
-    let stored = number(bench, STORED).await;
-    let usage = Usage::of(relay.pid());
-    let events = steady::write(bench, table, 1000, 1, steady::SECONDS).await as f64;
-    reached(&relay, DELIVERED, warm as f64 + events).await;
-    let cpu_seconds = Usage::of(relay.pid()).since(&usage).cpu / events;
-    let wal_bytes = (number(bench, WAL).await - wal) / events;
-    let stored_bytes = (number(bench, STORED).await - stored) / events;
+    let events_per_second = 1000;
+    let events_per_transaction = 1;
+    let write_for_seconds =
+        |seconds| steady::write(bench, table, events_per_second, events_per_transaction, seconds);
+    let warm_up_events = write_for_seconds(steady::WARM_UP).await;
+    reached(&relay, DELIVERED, warm_up_events as f64).await;
+
+    let wal_before = number(bench, WAL).await;
+    let stored_before = number(bench, STORED).await;
+    let usage_before = Usage::of(relay.pid());
+    let events = write_for_seconds(steady::SECONDS).await as f64;
+    reached(&relay, DELIVERED, warm_up_events as f64 + events).await;
+    let cpu_seconds = Usage::of(relay.pid()).since(&usage_before).cpu / events;
+    let wal_bytes = (number(bench, WAL).await - wal_before) / events;
+    let stored_bytes = (number(bench, STORED).await - stored_before) / events;
     assert_eq!(stored_bytes > 0.0, mode == "on");
-    // The relay stores its last progress first.
+
+    // Let the relay store its last progress, and then count the transaction IDs that are used while it is idle.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let xid = number(bench, NEXT_XID).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -122,52 +151,60 @@ async fn steady_run(bench: &Bench, table: &str, mode: &str) -> Steady {
     Steady { cpu_seconds, wal_bytes, stored_bytes, idle_writes }
 }
 
-/// `trace` and one retention pass in a table of three times `BENCH_ROWS` delivered rows.
+/// Times `pgoutbox trace` and one retention pass in a table of three times `BENCH_ROWS` delivered rows.
 async fn large(bench: &Bench, report: &mut Report) {
     let sql = bench.database.sql();
     let rows = bench.rows * 3;
-    let mut passes = Pair::default();
-    for (mode, passes) in MODES.into_iter().zip(&mut passes) {
+    let rows_per_transaction = 1000;
+    let mut retention_seconds = Pair::default();
+    for (mode, retention_seconds) in MODES.into_iter().zip(&mut retention_seconds) {
         let table = format!("receipts_large_{mode}");
         sql.run(&create_table_with(&table, SNAPSHOTS)).await;
         let publication = table.clone();
         let slot = new_slot();
         let end = String::new();
-        let workload = Workload { size: 1000, table: table.clone(), publication, slot, end };
+        let workload =
+            Workload { size: rows_per_transaction, table: table.clone(), publication, slot, end };
         let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
         let (settings, topics) = drain::with_new_topic(bench, &settings, &workload.slot).await;
         let settings = settings.with("source.postgres.receipts", mode);
         Relay::follow(&settings, "pgoutbox init");
+
         let mut relay = Relay::streaming(&settings).await;
-        sql.run(&insert_with(&table, rows, 1000, PAYLOAD)).await;
+        sql.run(&insert_with(&table, rows, rows_per_transaction, PAYLOAD)).await;
         Relay::follow(&settings, "pgoutbox wait --timeout 10m");
         sql.run(&format!("VACUUM ANALYZE {table}")).await;
         if mode == "on" {
             let seconds = slowest_trace(bench, &settings, &table, rows).await;
-            report.figure("receipts/large/trace", seconds, "s", None);
+            report.record_absolute("receipts/large/trace", seconds, "s");
         }
-        let is_published = format!(
+
+        // Retention deletes only processed rows. All are processed once the snapshot in the relay's stored progress sees
+        // the table's newest transaction.
+        let all_processed_query = format!(
             "SELECT pg_visible_in_snapshot((SELECT max(xid) FROM {table}), (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
              FROM pgoutbox.relay WHERE slot = '{}/state'",
             workload.slot
         );
         wait_until("every row to be published", async || {
-            (sql.value(&is_published).await.as_deref() == Some("t")).then_some(())
+            (sql.value(&all_processed_query).await.as_deref() == Some("t")).then_some(())
         })
         .await;
         relay.terminate().await;
+
         let began = Instant::now();
         Relay::follow(&settings, "pgoutbox clean --keep 1ms");
-        passes.push(began.elapsed().as_secs_f64());
+        retention_seconds.push(began.elapsed().as_secs_f64());
         assert_eq!(number(bench, &format!("SELECT count(*) FROM {table}")).await, 0.0);
+
         Relay::follow(&settings, "pgoutbox drop --force");
         sql.run(&format!("DROP TABLE {table}")).await;
         topics.delete("bench").await;
     }
-    compare(report, "large/retention", "s", &passes, |seconds| *seconds);
+    compare(report, "large/retention", "s", &retention_seconds, |seconds| *seconds);
 }
 
-/// The longest of the commands for the first, middle and last row, in seconds.
+/// Runs `pgoutbox trace` for the first, middle and last row, and returns the longest duration in seconds.
 async fn slowest_trace(bench: &Bench, settings: &Settings, table: &str, rows: u64) -> f64 {
     let mut slowest = 0.0;
     for seq in [1, rows / 2, rows] {

@@ -1,4 +1,5 @@
-//! Reads a queue and tells what it has seen of the events in it.
+//! Implements the child process `receive`, which reads a RabbitMQ queue for a benchmark, and reports the latency, order
+//! and duplicates of its events.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use crate::seen::Seen;
 
-/// `receive URL QUEUE`.
+/// Runs `receive URL QUEUE`. Returns the statistics as JSON once standard input is closed and no more messages arrive.
 pub(crate) fn run(arguments: &[String]) -> Value {
     let [url, queue] = arguments else { panic!("receive URL QUEUE") };
     tokio::runtime::Runtime::new().unwrap().block_on(receive(url, queue))
@@ -22,11 +23,12 @@ async fn receive(url: &str, queue: &str) -> Value {
     let options = BasicConsumeOptions { no_ack: true, ..BasicConsumeOptions::default() };
     let consuming = channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
     let mut consumer = consuming.await.unwrap();
-    let mut seen = Seen::listen();
+
+    let mut statistics = Seen::listen();
     loop {
         match tokio::time::timeout(Duration::from_millis(100), consumer.next()).await {
-            Ok(delivery) => seen.take(&delivery.unwrap().unwrap().data),
-            Err(_) if seen.is_over() => return seen.finish(),
+            Ok(delivery) => statistics.take(&delivery.unwrap().unwrap().data),
+            Err(_) if statistics.is_over() => return statistics.finish(),
             Err(_) => {}
         }
     }

@@ -1,38 +1,43 @@
-//! Destinations that can be made to refuse events, and the load that meets them.
+//! Provides the fixture of the benchmarks `parking/…`: an outbox, and a destination that rejects events on demand.
+//!
+//! An event is *rejectable* if the broker rejects it while that fault is active. Each payload has the event's `key` and its
+//! number `n`, by which a consumer checks that nothing is lost or reordered.
 
 use serde_json::{Value, json};
 
 use crate::child::Client;
-use crate::load::{Bench, PAYLOAD, create_slot, create_table};
+use crate::load::{Bench, PAYLOAD, TOPIC_PARTITIONS, create_slot, create_table, create_topic};
 use crate::run::drop_slot;
-use crate::steady::{PARTITIONS, write_by};
+use crate::steady::write_by;
 use crate::support::{
     EXCHANGE, PrivateKafka, QueueKind, Rabbit, Relay, Settings, Topics, wait_while_moving,
 };
 
-/// Aggregate types, topics and queues: one is always well, the other can be made ill.
+/// The aggregate type of the events that are always accepted, and the name of their topic or queue.
 pub(crate) const WELL: &str = "well";
+/// The aggregate type whose topic or queue can be made to reject everything.
 pub(crate) const ILL: &str = "ill";
 
-/// Of what [`Refuser::Size`] may refuse: random digits, which no broker or server can make much smaller.
+/// An SQL expression for a text above the size limit. Its digits are random, so that it cannot be compressed much.
 const LARGE: &str = "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 800))";
 const LIMIT: [(&str, &str); 1] = [("max.message.bytes", "20000")];
 
-/// Who refuses events, and which.
+/// A destination, and the way in which it can be made to reject events.
 pub(crate) enum Refuser<'a> {
-    /// A topic that the relay may not write to, for want of an ACL.
+    /// The relay loses the ACL that lets it write to one of two topics.
     Topic(&'a PrivateKafka, Topics),
-    /// A topic that takes no large events. All of them go there.
+    /// All events go to the topic [`HEALTHY_DESTINATION`], which gets a size limit that the rejectable ones exceed.
     Size(Topics),
-    /// A full queue, with `reject-publish`.
+    /// One of two queues becomes full, with the overflow policy `reject-publish`.
     Queue(Rabbit),
 }
 
+// Each constructor creates destinations that initially accept all events.
 impl<'a> Refuser<'a> {
     pub(crate) async fn topic(bench: &'a Bench) -> Self {
         let topics = Topics::new(&bench.kafka.brokers(), "forbidden");
-        for word in [WELL, ILL] {
-            topics.create(word, PARTITIONS, 1, &[]).await;
+        for destination in [WELL, ILL] {
+            create_topic(&topics, destination).await;
         }
         allow(&bench.kafka, "--add", &topics.name(WELL));
         allow(&bench.kafka, "--add", &topics.name(ILL));
@@ -41,7 +46,7 @@ impl<'a> Refuser<'a> {
 
     pub(crate) async fn size(bench: &Bench) -> Self {
         let topics = Topics::new(&bench.kafka.brokers(), "limit");
-        topics.create(WELL, PARTITIONS, 1, &[]).await;
+        create_topic(&topics, WELL).await;
         Self::Size(topics)
     }
 
@@ -60,23 +65,25 @@ impl<'a> Refuser<'a> {
                 let settings = Settings::new(&bench.database, topics)
                     .with("sinks.events.kafka.brokers", vec![kafka.sasl_brokers()]);
                 let login = PrivateKafka::sasl_properties();
-                login.iter().fold(settings, |it, (name, value)| it.with_kafka_property(name, value))
+                login.iter().fold(settings, |settings, (name, value)| {
+                    settings.with_kafka_property(name, value)
+                })
             }
             Self::Size(topics) => Settings::new(&bench.database, topics),
             Self::Queue(rabbit) => Settings::rabbit(&bench.database, rabbit),
         }
     }
 
-    /// `true` from now on, `false` no longer.
-    async fn refuse(&self, refuses: bool) {
+    /// Starts or ends the fault.
+    async fn refuse(&self, is_rejecting: bool) {
         match self {
             Self::Topic(kafka, topics) => {
-                allow(kafka, if refuses { "--remove" } else { "--add" }, &topics.name(ILL));
+                allow(kafka, if is_rejecting { "--remove" } else { "--add" }, &topics.name(ILL));
             }
             Self::Size(topics) => {
-                topics.configure(WELL, if refuses { &LIMIT } else { &[] }).await;
+                topics.configure(WELL, if is_rejecting { &LIMIT } else { &[] }).await;
             }
-            Self::Queue(rabbit) if refuses => {
+            Self::Queue(rabbit) if is_rejecting => {
                 let full = json!({"max-length": 0, "overflow": "reject-publish"});
                 rabbit.set_policy("full", ILL, full);
             }
@@ -85,7 +92,7 @@ impl<'a> Refuser<'a> {
     }
 }
 
-/// Changes whether the relay may write to a topic.
+/// Grants or revokes the relay's permission to write to `topic`. `change` is `--add` or `--remove`, as in `kafka-acls`.
 fn allow(kafka: &PrivateKafka, change: &str, topic: &str) {
     let mut arguments = vec![change, "--allow-principal", "User:relay", "--operation", "Write"];
     arguments.extend(["--topic", topic]);
@@ -95,42 +102,46 @@ fn allow(kafka: &PrivateKafka, change: &str, topic: &str) {
     tokio::task::block_in_place(|| kafka.acl(&arguments));
 }
 
-/// A table with a slot, a relay's settings, and what writes to it.
+/// An outbox table, its destination, and the settings of an initialized relay between them.
 pub(crate) struct Scene<'a> {
     pub(crate) bench: &'a Bench,
     pub(crate) settings: Settings,
     refuser: Refuser<'a>,
+    /// The name of the table, its publication and its slot.
     table: String,
 }
 
-/// So many events a second, of so many keys. One in `one_in` can be refused.
+/// A constant stream of events.
 #[derive(Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) rate: u64,
+    /// One in this many events is rejectable.
     pub(crate) one_in: u64,
+    /// The number of ordering keys that each writing connection uses.
     pub(crate) keys: u64,
 }
 
 impl<'a> Scene<'a> {
-    pub(crate) async fn new(bench: &'a Bench, table: &str, refuser: Refuser<'a>) -> Self {
+    pub(crate) async fn new(bench: &'a Bench, table: &str, destination: Refuser<'a>) -> Self {
         let sql = bench.database.sql();
         sql.run(&format!("{}; CREATE SEQUENCE {table}_n", create_table(table))).await;
         create_slot(sql, table, table).await;
-        let settings = refuser
+        let settings = destination
             .settings(bench)
             .with("source.postgres.url", bench.database.admin_url())
             .with("source.postgres.slot", table)
             .with("source.postgres.publication", table)
             .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]));
         Relay::init(&settings, &bench.database.admin_url());
-        Self { bench, settings, refuser, table: table.to_owned() }
+        Self { bench, settings, refuser: destination, table: table.to_owned() }
     }
 
     pub(crate) async fn refuse(&self) {
         self.refuser.refuse(true).await;
     }
 
-    /// Ends what [`Scene::refuse`] began. Nobody tells the relay, but where the events themselves were to blame.
+    /// Ends the fault. The relay must notice by itself that a destination has recovered. Oversized events were rejected as
+    /// poison, so for those this also requests a retry.
     pub(crate) async fn mend(&self) {
         self.refuser.refuse(false).await;
         if matches!(self.refuser, Refuser::Size(_)) {
@@ -138,47 +149,60 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// The same commands as for [`Scene::refuse`], which cost the machine something, without an effect.
+    /// Reconfigures the broker without an effect. Such commands load the machine, so a baseline runs this where the other
+    /// run starts the fault.
     pub(crate) async fn refuse_nothing(&self) {
         self.refuser.refuse(false).await;
     }
 
-    /// As an operator does who does not want to wait.
+    /// Runs `pgoutbox parked retry --all`, so that the relay does not wait for its backoff.
     pub(crate) fn retry(&self) {
         let retry = || Relay::subcommand(&self.settings, "parked", &["retry", "--all"]);
         let output = tokio::task::block_in_place(retry);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Writes one event a transaction for so many seconds.
+    /// Writes `load` for `seconds`, with one event per transaction.
     pub(crate) async fn write(&self, load: Load, seconds: u64) {
-        let Load { rate, one_in, keys } = load;
-        // A key has one writer, so that its numbers rise.
-        let insert =
-            |writer| self.insert(one_in, &format!("(random() * {keys})::int * 5 + {writer}"), 1);
-        write_by(self.bench, rate, 1, seconds, insert).await;
+        let Load { rate, one_in: rejectable_one_in, keys } = load;
+        let events_per_transaction = 1;
+        let insert = |writer| {
+            // Each of the five writing connections has its own keys, so that a key's events commit in the order of their numbers.
+            let key = format!("(random() * {keys})::int * 5 + {writer}");
+            self.insert(rejectable_one_in, &key, events_per_transaction)
+        };
+        write_by(self.bench, rate, events_per_transaction, seconds, insert).await;
     }
 
-    /// The statement that writes `rows` events. `key` is an expression for a number.
-    pub(crate) fn insert(&self, one_in: u64, key: &str, rows: u64) -> String {
+    /// Returns the SQL that inserts `rows` events that are all rejectable. `key` is an SQL expression for a number.
+    pub(crate) fn insert_rejectable_sql(&self, key: &str, rows: u64) -> String {
+        let rejectable_one_in = 1;
+        self.insert(rejectable_one_in, key, rows)
+    }
+
+    /// Returns the SQL that inserts `rows` events, of which one in `rejectable_one_in` is rejectable.
+    pub(crate) fn insert(&self, rejectable_one_in: u64, key: &str, rows: u64) -> String {
         let table = &self.table;
-        let is_ill = format!("n % {one_in} = 0");
-        let at =
+        let is_rejectable = format!("n % {rejectable_one_in} = 0");
+        let write_time =
             "jsonb_build_object('at', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)";
-        let (kind, rest) = match self.refuser {
-            // One that can be refused is not timed.
+        let (aggregate_type, extra_fields) = match self.refuser {
+            // An oversized event gets no write time, so that the consumer leaves it out of the latency statistics.
             Refuser::Size(_) => (
                 format!("'{WELL}'"),
                 format!(
-                    "CASE WHEN {is_ill} THEN jsonb_build_object('large', {LARGE}) ELSE {at} END"
+                    "CASE WHEN {is_rejectable} THEN jsonb_build_object('large', {LARGE}) ELSE {write_time} END"
                 ),
             ),
-            _ => (format!("CASE WHEN {is_ill} THEN '{ILL}' ELSE '{WELL}' END"), at.to_owned()),
+            _ => (
+                format!("CASE WHEN {is_rejectable} THEN '{ILL}' ELSE '{WELL}' END"),
+                write_time.to_owned(),
+            ),
         };
         format!(
             "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
-             SELECT gen_random_uuid(), {kind}, key::text, 'Happened',
-               {PAYLOAD} || jsonb_build_object('key', key) || {rest}
+             SELECT gen_random_uuid(), {aggregate_type}, key::text, 'Happened',
+               {PAYLOAD} || jsonb_build_object('key', key) || {extra_fields}
              FROM (SELECT nextval('{table}_n') AS n, {key} AS key FROM generate_series(1, {rows})) AS event"
         )
     }
@@ -187,6 +211,8 @@ impl<'a> Scene<'a> {
     pub(crate) async fn settled(&self) {
         let sql = self.bench.database.sql();
         let end = sql.lsn("SELECT pg_current_wal_insert_lsn()").await;
+        // The relay confirms a position one byte short if it has not stored it. WAL records are aligned to 8 bytes, so the query
+        // recognizes such a position by its remainder of 7, and rounds it up.
         let confirmed = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
              FROM pg_replication_slots WHERE slot_name = '{}'",
@@ -199,40 +225,45 @@ impl<'a> Scene<'a> {
         .await;
     }
 
-    /// Reads all that comes to a destination, and has come.
-    pub(crate) fn consumer(&self, word: &str) -> Client {
+    /// Starts a child process that reads the topic or queue `destination` from its beginning.
+    pub(crate) fn consumer(&self, destination: &str) -> Client {
         match &self.refuser {
             Refuser::Topic(_, topics) | Refuser::Size(topics) => {
-                let topic = topics.name(word);
-                let partitions = PARTITIONS.to_string();
+                let topic = topics.name(destination);
+                let partitions = TOPIC_PARTITIONS.to_string();
                 Client::start("consume", &[topics.brokers(), &topic, &partitions, "beginning"])
             }
-            Refuser::Queue(rabbit) => Client::start("receive", &[&rabbit.admin_url(), word]),
+            Refuser::Queue(rabbit) => Client::start("receive", &[&rabbit.admin_url(), destination]),
         }
     }
 
-    /// Lets a consumer have all that was written for it, and gives what it has seen.
+    /// Waits until `consumer` has read every event of `destination`, and returns its statistics.
     ///
     /// # Panics
     ///
-    /// Where something is missing or out of order.
-    pub(crate) async fn judge(&self, word: &str, mut consumer: Client) -> Value {
-        let count = format!("SELECT count(*) FROM {} WHERE aggregate_type = '{word}'", self.table);
+    /// Panics if an event is missing or out of order.
+    pub(crate) async fn judge(&self, destination: &str, mut consumer: Client) -> Value {
+        let count =
+            format!("SELECT count(*) FROM {} WHERE aggregate_type = '{destination}'", self.table);
         let count = self.bench.database.sql().value(&count).await.unwrap();
+        // The consumer now keeps reading until it has this many distinct events.
         consumer.say(&count);
-        let seen = consumer.finish().await;
-        assert_eq!(seen["events"].to_string(), count, "{word}: events are missing");
-        assert_eq!(seen["disordered"], 0, "{word}: events came before earlier ones of their keys");
-        seen
+        let statistics = consumer.finish().await;
+        assert_eq!(statistics["events"].to_string(), count, "{destination}: events are missing");
+        assert_eq!(
+            statistics["disordered"], 0,
+            "{destination}: events came before earlier ones of their keys"
+        );
+        statistics
     }
 
-    /// Events in the relay's table.
+    /// Returns the number of this relay's rows in `pgoutbox.parked`.
     pub(crate) async fn parked(&self) -> f64 {
         let count = format!("SELECT count(*) FROM pgoutbox.parked WHERE slot = '{}'", self.table);
         self.bench.database.sql().value(&count).await.unwrap().parse().unwrap()
     }
 
-    /// Gives the slot up, so that it keeps no WAL for the scenes after this one.
+    /// Drops the slot, so that it retains no WAL during later benchmarks.
     pub(crate) async fn end(self) {
         drop_slot(self.bench, &self.table).await;
     }

@@ -1,4 +1,5 @@
-//! What is printed and written.
+//! Prints the benchmarks' results, and writes each as a line of JSON to `target/bench.jsonl`. A result has a name like a
+//! path, such as `steady/1000/p99`, and `BENCH_ONLY` selects results by prefixes of their names.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -7,41 +8,48 @@ use serde_json::json;
 
 use crate::run::Runs;
 
-/// The figures of one run of the benchmark.
+/// The output of one invocation of the benchmarks.
 pub(crate) struct Report {
     file: File,
+    /// The prefixes in `BENCH_ONLY`, or `None` if every result is selected.
     only: Option<Vec<String>>,
 }
 
 impl Report {
     pub(crate) fn new() -> Self {
         fs::create_dir_all("target").unwrap();
-        let only = std::env::var("BENCH_ONLY").ok();
-        let only = only.map(|list| list.split(',').map(str::to_owned).collect());
-        Self { file: File::create("target/bench.jsonl").unwrap(), only }
+        let prefixes = std::env::var("BENCH_ONLY").ok();
+        let prefixes = prefixes.map(|list| list.split(',').map(str::to_owned).collect());
+        Self { file: File::create("target/bench.jsonl").unwrap(), only: prefixes }
     }
 
-    /// Whether the figure `name` is wanted.
+    /// Returns whether the result `name` is selected.
     pub(crate) fn wants(&self, name: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| only.iter().any(|prefix| name.starts_with(prefix)))
+        self.only
+            .as_ref()
+            .is_none_or(|prefixes| prefixes.iter().any(|prefix| name.starts_with(prefix)))
     }
 
-    /// Whether a figure is wanted whose name begins with `group`.
+    /// Returns whether any result whose name begins with `group` can be selected.
     pub(crate) fn wants_some(&self, group: &str) -> bool {
-        let within = |prefix: &String| prefix.starts_with(group) || group.starts_with(prefix);
-        self.only.as_ref().is_none_or(|only| only.iter().any(within))
+        let overlaps_group =
+            |prefix: &String| prefix.starts_with(group) || group.starts_with(prefix);
+        self.only.as_ref().is_none_or(|prefixes| prefixes.iter().any(overlaps_group))
     }
 
-    /// Whether no figure outside of `group` is wanted.
+    /// Returns whether the names of all selected results begin with `group`.
     pub(crate) fn wants_only(&self, group: &str) -> bool {
-        self.only.as_ref().is_some_and(|only| only.iter().all(|prefix| prefix.starts_with(group)))
+        self.only
+            .as_ref()
+            .is_some_and(|prefixes| prefixes.iter().all(|prefix| prefix.starts_with(group)))
     }
 
+    /// Prints a comment, which is not written to the file.
     pub(crate) fn note(&self, text: &str) {
         println!("# {text}");
     }
 
-    /// One figure, with what it is compared to.
+    /// Prints and writes one result. If there is a `reference` to compare it with, their ratio is included.
     pub(crate) fn figure(&mut self, name: &str, value: f64, unit: &str, reference: Option<f64>) {
         let ratio = reference.map(|reference| value / reference);
         match (reference, ratio) {
@@ -58,20 +66,39 @@ impl Report {
         writeln!(self.file, "{line}").unwrap();
     }
 
-    /// The median of a figure of the relay's runs, beside `reference` and the old build.
+    /// Records a result that has no reference.
+    pub(crate) fn record_absolute(&mut self, name: &str, value: f64, unit: &str) {
+        let reference = None;
+        self.figure(name, value, unit, reference);
+    }
+
+    /// Records a median like [`Self::record_median`], without a reference.
+    pub(crate) fn record_absolute_median<T>(
+        &mut self,
+        name: &str,
+        unit: &str,
+        runs: &Runs<T>,
+        value_of: impl Fn(&T) -> f64,
+    ) {
+        let reference = None;
+        self.runs(name, unit, reference, runs, value_of);
+    }
+
+    /// Records the median of `value_of` over the current build's runs. If the build in `BENCH_OLD` has run too, a second
+    /// result, `…/beside-old`, has that build's median as its reference.
     pub(crate) fn runs<T>(
         &mut self,
         name: &str,
         unit: &str,
         reference: Option<f64>,
         runs: &Runs<T>,
-        of: impl Fn(&T) -> f64,
+        value_of: impl Fn(&T) -> f64,
     ) {
-        let middle = |runs: &[T]| median(runs.iter().map(&of).collect());
-        let new = middle(&runs.new);
-        self.figure(name, new, unit, reference);
+        let median_of = |runs: &[T]| median(runs.iter().map(&value_of).collect());
+        let current = median_of(&runs.new);
+        self.figure(name, current, unit, reference);
         if !runs.old.is_empty() {
-            self.figure(&format!("{name}/beside-old"), new, unit, Some(middle(&runs.old)));
+            self.figure(&format!("{name}/beside-old"), current, unit, Some(median_of(&runs.old)));
         }
     }
 
@@ -81,7 +108,7 @@ impl Report {
     }
 }
 
-/// The middle value, or the mean of the two middle values.
+/// Returns the middle value, or the mean of the two middle values. Panics if `values` is empty.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])

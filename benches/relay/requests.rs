@@ -1,4 +1,5 @@
-//! The HTTP and NATS sinks, each beside a bare client with the same concurrency and no database.
+//! Measures how fast the HTTP and NATS sinks deliver a backlog, in the benchmarks `http/…` and `nats/…`. The reference is
+//! a *bare* client, which sends similar requests with the same concurrency and uses no database.
 
 use std::time::{Duration, Instant};
 
@@ -15,68 +16,87 @@ use crate::run::{Runs, copy_slot, drop_slot, reached};
 use crate::support::{Relay, Settings};
 use crate::usage;
 
+/// The bare clients' payload, which is about as large as an event's.
 const BODY: Bytes = Bytes::from_static(&[b'x'; 400]);
 const DELIVERED: &str = "pgoutbox_events_delivered_total";
-/// Each with its round-trip time in milliseconds.
+/// The name and the added round-trip time, in milliseconds, of each distance to the server.
 const DISTANCES: [(&str, u64); 2] = [("local", 0), ("remote", 5)];
+/// About how long a run should take if latency limits its rate.
+const TARGET_RUN_MS: u64 = 3000;
+
+struct RelayRun {
+    events_per_second: f64,
+    cpu_micros_per_event: f64,
+    peak_mib: f64,
+}
 
 pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants_some("http") && !report.wants_some("nats") {
         return;
     }
-    let workload = bench.write("requests", 100, "").await;
+    let rows_per_transaction = 100;
+    let extra_columns = "";
+    let workload = bench.write("requests", rows_per_transaction, extra_columns).await;
+    // The HTTP client needs a crypto provider. An error means that one is already installed.
     rustls::crypto::ring::default_provider().install_default().ok();
+
     for (kind, concurrency) in [("http", 32), ("nats", 256)] {
-        for (distance, milliseconds) in DISTANCES {
+        for (distance, round_trip_ms) in DISTANCES {
             let name = format!("{kind}/{distance}");
             if !report.wants(&name) {
                 continue;
             }
-            // A run takes about 3 s when latency limits it.
-            let count = (concurrency as u64 * 3000)
-                .checked_div(milliseconds)
-                .unwrap_or(u64::MAX)
-                .min(bench.rows);
+
+            let count = match round_trip_ms {
+                0 => bench.rows,
+                _ => (concurrency as u64 * TARGET_RUN_MS / round_trip_ms).min(bench.rows),
+            };
             let mut bare_runs = Vec::new();
             let mut runs = Runs::none();
             for _ in 0..bench.runs {
                 let nginx = Nginx::start("return 204;");
                 let nats = NatsServer::start("");
                 let port = if kind == "http" { nginx.port } else { nats.port };
-                let delay = Delay::start(port, Duration::from_millis(milliseconds)).await;
+                let delay = Delay::start(port, Duration::from_millis(round_trip_ms)).await;
                 let url = format!(
                     "{kind}://127.0.0.1:{}",
-                    if milliseconds == 0 { port } else { delay.port }
+                    if round_trip_ms == 0 { port } else { delay.port }
                 );
-                let (bare, mut sink) = if kind == "http" {
+
+                let (bare_rate, mut sink) = if kind == "http" {
                     (bare_http(&url, count, concurrency).await, json!({"url": url}))
                 } else {
                     let streams = nats.streams().await;
                     streams.create("bare", json!({})).await;
-                    let bare = bare_nats(&url, count, concurrency).await;
-                    (bare, json!({"servers": url, "create_stream": {}}))
+                    let bare_rate = bare_nats(&url, count, concurrency).await;
+                    (bare_rate, json!({"servers": url, "create_stream": {}}))
                 };
                 sink["concurrency"] = concurrency.into();
                 let run = async |build: &Settings| {
                     relay(bench, &workload, build, json!({kind: sink}), count).await
                 };
                 runs.measure(&Settings::stdout(&bench.database), run).await;
-                bare_runs.push(bare);
+                bare_runs.push(bare_rate);
             }
-            report.runs(&name, "events/s", Some(median(bare_runs)), &runs, |it| it[0]);
-            report.runs(&format!("{name}/cpu"), "µs/event", None, &runs, |it| it[1]);
-            report.runs(&format!("{name}/peak"), "MiB", None, &runs, |it| it[2]);
+
+            report
+                .runs(&name, "events/s", Some(median(bare_runs)), &runs, |it| it.events_per_second);
+            report.record_absolute_median(&format!("{name}/cpu"), "µs/event", &runs, |it| {
+                it.cpu_micros_per_event
+            });
+            report.record_absolute_median(&format!("{name}/peak"), "MiB", &runs, |it| it.peak_mib);
         }
     }
 }
 
+/// Delivers the first `count` events of the backlog `workload` to `sink`. `build` has the base settings and the executable.
 async fn relay(
     bench: &Bench,
     workload: &Workload,
     build: &Settings,
     sink: Value,
     count: u64,
-) -> [f64; 3] {
+) -> RelayRun {
     let slot = copy_slot(bench, &workload.slot).await;
     let settings = build
         .clone()
@@ -91,30 +111,33 @@ async fn relay(
         &["--url", &bench.database.admin_url(), "--existing", "skip"],
     );
     assert!(output.status.success(), "{output:?}");
+
     let mut relay = Relay::start(&settings);
-    let begun = reached(&relay, DELIVERED, 1.0).await;
-    let seconds = (reached(&relay, DELIVERED, count as f64).await - begun).as_secs_f64();
-    let cpu = usage::cpu_seconds(relay.pid()).unwrap() * 1e6 / count as f64;
-    let memory = relay.peak_memory() as f64 / f64::from(1 << 20);
+    let started_at = reached(&relay, DELIVERED, 1.0).await;
+    let seconds = (reached(&relay, DELIVERED, count as f64).await - started_at).as_secs_f64();
+    let cpu_micros_per_event = usage::cpu_seconds(relay.pid()).unwrap() * 1e6 / count as f64;
+    let peak_mib = relay.peak_memory() as f64 / f64::from(1 << 20);
     relay.kill();
     drop_slot(bench, &slot).await;
-    [count as f64 / seconds, cpu, memory]
+    RelayRun { events_per_second: count as f64 / seconds, cpu_micros_per_event, peak_mib }
 }
 
+/// Calls `send` with each number below `count`, up to `concurrency` at a time, and returns the calls per second.
 async fn rate<F: Future<Output = ()> + Send>(
     count: u64,
     concurrency: usize,
     send: impl FnMut(u64) -> F + Send + 'static,
 ) -> f64 {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     tokio::spawn(
         async move { stream::iter(0..count).for_each_concurrent(concurrency, send).await },
     )
     .await
     .unwrap();
-    count as f64 / begun.elapsed().as_secs_f64()
+    count as f64 / started_at.elapsed().as_secs_f64()
 }
 
+/// Posts `count` requests whose headers imitate the relay's, and returns the requests per second.
 async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = url.to_owned();
@@ -131,6 +154,7 @@ async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
     .await
 }
 
+/// Publishes `count` messages to JetStream, and returns the acknowledgements per second.
 async fn bare_nats(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = std::sync::Arc::new(Box::pin(async_nats::connect(url)).await.unwrap());
     rate(count, concurrency, move |n| {
