@@ -1,4 +1,8 @@
-//! The application: transactions that write events and record them in the ledger.
+//! Plays the application in a chaos test: writes events to PostgreSQL, and records them in the ledger.
+//!
+//! A *walk* is one random sequence of actions and faults. Its *ledger*, `Walk::events`, is the test's own list of
+//! events, against which the deliveries are checked. An event's *source* is the index of its outbox table, or `None`
+//! for a logical decoding message.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +17,7 @@ use crate::postgres::LOCK_TIMEOUT;
 use crate::table::{Ids, Layout};
 use crate::walk::Walk;
 
+/// How many ordering keys of a source receive new events at any time.
 pub const KEYS_PER_SOURCE: usize = 4;
 /// How many consecutive events have an old timestamp, before as many have a recent one.
 const EVENTS_PER_TIMESTAMP_PHASE: usize = 20;
@@ -21,29 +26,39 @@ const EVENTS_PER_TIMESTAMP_PHASE: usize = 20;
 #[derive(Default)]
 pub struct Batch {
     pub sql: String,
+    /// The indexes of the events in the ledger.
     pub events: Vec<usize>,
 }
 
 impl Walk<'_> {
+    /// Returns every outbox table, and then `None` if the scenario also uses logical messages.
     pub fn sources(&self) -> Vec<Source> {
-        (0..self.tables.len()).map(Some).chain(self.scenario.messages.then_some(None)).collect()
+        let mut sources: Vec<Source> = (0..self.tables.len()).map(Some).collect();
+        if self.scenario.messages {
+            sources.push(None);
+        }
+        sources
     }
 
-    /// Adds an event, unless its table is unavailable or an open transaction holds its key.
+    /// Adds an event to the batch and the ledger, unless its table is unavailable or an open transaction holds its key.
     pub fn append(&mut self, batch: &mut Batch, source: Source, kind: Kind) {
         let prefix = source.map_or("m".to_owned(), |table| format!("t{table}"));
-        let key =
-            format!("{prefix}k{}", self.retired_keys + self.rng.random_range(0..KEYS_PER_SOURCE));
+        // The lowest key numbers are retired, and get no more events. A scheduled event has a key of its own.
+        let key_number = self.retired_keys + self.rng.random_range(0..KEYS_PER_SOURCE);
+        let key = format!("{prefix}k{key_number}");
         let key =
             if kind == Kind::Scheduled { format!("{prefix}s{}", self.events.len()) } else { key };
         if self.is_key_held(&key) || source.is_some_and(|table| self.is_unavailable(table)) {
             return;
         }
+
         let table = source.map(|table| &self.tables[table]);
-        let composite = table.is_some_and(|table| table.shape.ids == Ids::Composite);
-        let id = if composite {
+        let has_composite_ids = table.is_some_and(|table| table.shape.ids == Ids::Composite);
+        let id = if has_composite_ids {
+            // Such an ID is unique only within its aggregate.
             self.events.iter().filter(|event| event.key == key).count().to_string()
         } else if let Some(table) = table.filter(|table| table.shape.ids == Ids::Serial) {
+            // Serial IDs start at 1 when the table is created or truncated.
             let earlier = self.events[table.first_event..].iter().filter(|it| it.source == source);
             (earlier.count() + 1).to_string()
         } else {
@@ -51,9 +66,10 @@ impl Walk<'_> {
         };
         let kind = match kind {
             _ if table.is_none() => Kind::Message,
-            Kind::NullKey if composite => Kind::Plain,
+            Kind::NullKey if has_composite_ids => Kind::Plain,
             kind => kind,
         };
+
         let event = Event {
             number: self.events.len(),
             id,
@@ -72,6 +88,7 @@ impl Walk<'_> {
         self.events.push(event);
     }
 
+    /// Returns the statements that write the event.
     fn insert_sql(&mut self, event: &Event) -> String {
         let id = &event.id;
         let event_type = event.event_type();
@@ -87,10 +104,13 @@ impl Walk<'_> {
                 "INSERT INTO {SCHEDULE} (id, aggregate_id, event_type, payload, part, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', 0, now() + '1 day');"
             );
         }
+
+        // The column `part` selects a partition. With inheritance, the insert must name the child, and 0 is the parent.
         let part = self.rng.random_range(0..=table.children);
         let is_child = part > 0 && table.shape.layout == Layout::Inherited;
         let name = if is_child { table.child(part) } else { table.name.clone() };
         let record_time = record_time_sql(event);
+        // An empty key or payload stands for NULL.
         let mut sql = format!(
             "INSERT INTO {name} (id, aggregate_id, event_type, payload, part, record_time) \
              VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), {part}, \
@@ -102,21 +122,25 @@ impl Walk<'_> {
         sql
     }
 
+    /// Builds a batch of up to four events from random sources.
     pub fn random_batch(&mut self) -> Batch {
         let mut batch = Batch::default();
         let sources = self.sources();
         for _ in 0..self.rng.random_range(1..=4) {
             let source = self.pick(&sources).flatten();
             let unusual = [Kind::NullPayload, Kind::NullKey, Kind::Deleted];
+            // Each unusual kind has a chance of 1 in 16.
             let kind = unusual.get(self.rng.random_range(0..16)).copied();
             self.append(&mut batch, source, kind.unwrap_or(Kind::Plain));
         }
         batch
     }
 
-    /// Fails on any error, except a lock timeout that a frozen or cut-off relay explains; then it returns false.
+    /// Runs `sql` on the application's connection, and returns whether it succeeded. The only tolerated failure is a lock
+    /// timeout while a relay is frozen or cut off from PostgreSQL. Any other is returned as an error.
     ///
-    /// No other session of the harness has the database's isolation level, or holds a lock that this one needs.
+    /// Such an error must be the relay's fault: no other SQL session of the test uses the database's default isolation
+    /// level, or holds a lock that this one needs.
     pub fn run_as_application(&mut self, sql: &str) -> Result<bool> {
         let Err(error) = self.application.execute(sql) else { return Ok(true) };
         self.application.execute("ROLLBACK")?;
@@ -138,11 +162,13 @@ impl Walk<'_> {
         Ok(committed)
     }
 
+    /// Commits a random batch.
     pub fn write(&mut self) -> Result {
         let batch = self.random_batch();
         self.commit(&batch).map(drop)
     }
 
+    /// Writes up to `count` events in one transaction, and returns whether it committed.
     pub fn write_to(&mut self, source: Source, kind: Kind, count: usize) -> Result<bool> {
         let mut batch = Batch::default();
         for _ in 0..count {
@@ -151,6 +177,7 @@ impl Walk<'_> {
         self.commit(&batch)
     }
 
+    /// Records that the events with these ledger indexes are committed, so every live relay has the duty to deliver them.
     pub fn record_commit(&mut self, events: &[usize]) {
         let now = self.now();
         let relays = self.live_relays();
@@ -160,6 +187,7 @@ impl Walk<'_> {
             event.history.push(format!("committed {now}"));
             for &relay in &relays {
                 event.duties.insert(relay, Duty::default());
+                // A source that is not streamed normally, as during a gap, has weaker guarantees.
                 if let Some(exposure) = self.relays[relay].exposure(event.source) {
                     event.expose(relay, exposure);
                 }
@@ -168,8 +196,8 @@ impl Walk<'_> {
     }
 }
 
-/// The timestamp of the event's Kafka record, where NULL stands for the commit time. An old one makes the broker forget the producer,
-/// because `dev/chaos` sets the expiry to two hours.
+/// Returns the SQL for the timestamp of the event's Kafka record, where NULL stands for the commit time. An old timestamp
+/// makes the broker expire the idempotent producer's state, because `dev/chaos` sets the expiry to two hours.
 fn record_time_sql(event: &Event) -> &'static str {
     let phase = event.number / EVENTS_PER_TIMESTAMP_PHASE;
     if phase.is_multiple_of(2) { "now() - interval '3 hours'" } else { "NULL" }

@@ -1,4 +1,6 @@
-//! What an independent consumer has read, in order of arrival.
+//! Records the events that an independent consumer has read, so that the cluster test can compare them with the outbox.
+//!
+//! The test numbers its events in commit order, and an event's payload is its number.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -14,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::Result;
 use crate::common::blocking::RUNTIME;
 
-/// The resolution of the measured times.
+/// How often background tasks poll. This is also the resolution of the measured times.
 pub const POLL: Duration = Duration::from_millis(25);
 
 /// A background task, aborted on drop.
@@ -38,16 +40,18 @@ pub type Reread = Box<dyn Fn() -> Result<(Deliveries, Task)>>;
 /// A sink with its route and its consumer.
 pub struct Destination {
     pub name: &'static str,
+    /// The sink's entry in the relays' configuration.
     pub sink: Value,
+    /// The route's entry in the relays' configuration.
     pub route: Value,
     pub deliveries: Deliveries,
-    /// Set if the broker keeps the messages that were read.
+    /// Reads all messages again. It is `None` if the destination does not support that.
     pub reread: Option<Reread>,
     pub consumer: Task,
 }
 
 impl Destination {
-    /// Follows the file to which both relays append their standard output.
+    /// Creates a destination for the stdout sink. Its consumer follows `path`, to which both relays append their output.
     pub fn stdout(path: &Path) -> Result<Self> {
         File::create(path)?;
         let mut file = BufReader::new(File::open(path)?);
@@ -65,16 +69,18 @@ impl Destination {
                 }
             }
         });
-        let (sink, route) = (json!({"stdout": {}}), json!({"sink": "out"}));
+        let sink = json!({"stdout": {}});
+        let route = json!({"sink": "out"});
         Ok(Self { name: "stdout", sink, route, deliveries, reread: None, consumer })
     }
 }
 
+/// The number and arrival time of each delivered event, in order of arrival. Clones share one list.
 #[derive(Clone, Default)]
 pub struct Deliveries(Arc<Mutex<Vec<(u64, Instant)>>>);
 
 impl Deliveries {
-    /// A payload is its event's number. Any other is recorded as 0, which no event has.
+    /// Records the arrival of a message. A payload that is not a number is recorded as 0, which no event has.
     pub fn record(&self, payload: &[u8]) {
         let number = serde_json::from_slice(payload).unwrap_or(0);
         self.0.lock().push((number, Instant::now()));
@@ -84,7 +90,7 @@ impl Deliveries {
         self.0.lock().iter().map(|(number, _)| *number).collect()
     }
 
-    /// When the first event numbered `from` or higher arrived.
+    /// Returns when the first event numbered `from` or higher arrived, or an error if none has.
     pub fn first_from(&self, from: u64) -> Result<Instant> {
         let first = self.0.lock().iter().find(|(number, _)| *number >= from).map(|(_, at)| *at);
         Ok(first.ok_or("no new event has arrived")?)

@@ -1,4 +1,8 @@
-//! Two relays under load, and what must hold between faults.
+//! Runs an active and a standby relay instance under write load, and checks their health and their deliveries.
+//!
+//! Each *phase* of the cluster test injects a fault into a [`Deployment`]. Events are numbered in commit order.
+//! `wait_until` and `expect_within` take a timeout in seconds. The former returns an error, whereas the `expect_`
+//! functions record a failure and let the run continue.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +19,7 @@ use crate::{Result, sql};
 
 pub const NOT_SYNCHRONIZED: &str = "PgoutboxSlotNotSynchronized";
 
-/// Counts the last minute's failures, so it outlasts a phase.
+/// This alert counts the last minute's failures, so it outlasts a phase and the health check ignores it.
 const PUBLISH_ERRORS: &str = "PgoutboxPublishErrors";
 
 pub struct Deployment<'a> {
@@ -47,12 +51,14 @@ impl<'a> Deployment<'a> {
         for (key, value) in settings.as_object().ok_or("the settings are not an object")? {
             config[key] = value.clone();
         }
+
         let relay = |id| {
             Relay::new(format!("relay{id}-{}", destination.name), binary, cluster, config.clone())
         };
         let mut relays = [relay(1)?, relay(2)?];
         relays[0].init(cluster)?;
         relays.iter_mut().try_for_each(Relay::start)?;
+
         let first_event = next_number();
         let load = Load::start(cluster.primary().port);
         let deployment = Self { relays, load, destination, cluster, first_event };
@@ -65,16 +71,17 @@ impl<'a> Deployment<'a> {
         self.relays.iter_mut().try_for_each(Relay::stop)
     }
 
-    /// The index of the streaming relay, provided that the other is in standby.
+    /// Returns the index of the streaming relay. Fails unless the other one is in standby.
     pub fn active(&self) -> Result<usize> {
-        let active = usize::from(self.relays[0].status()?["state"] != "streaming");
+        let active = if self.relays[0].status()?["state"] == "streaming" { 0 } else { 1 };
         self.relays[active].is_in(&["streaming"])?;
         self.relays[1 - active].is_in(&["standby"])?;
         Ok(active)
     }
 
-    /// Waits for a new event, far enough ahead that every key has had a new event before it.
+    /// Expects new events to arrive within `seconds`. `when` describes the situation in the failure message.
     pub fn expect_delivery(&self, when: &str, seconds: u64) {
+        // This event is far enough ahead that every key has a new event before it.
         let from = next_number() + 2 * KEYS;
         let what = format!("a delivery {when}");
         expect(&what, seconds, || self.destination.deliveries.first_from(from));
@@ -102,23 +109,30 @@ impl<'a> Deployment<'a> {
             let query = format!("SELECT payload FROM outbox WHERE payload::int >= {}", range.start);
             let rows = sql::column(self.cluster.primary().port, &query)?;
             let mut rows: BTreeSet<u64> = rows.iter().filter_map(|row| row.parse().ok()).collect();
-            ensure(!rows.split_off(&range.end).is_empty(), "the writer is stuck")?;
+            let later_rows = rows.split_off(&range.end);
+            ensure(!later_rows.is_empty(), "the writer is stuck")?;
             Ok(rows)
         })?;
+
         let compare = |destination: &Destination| {
             let numbers = destination.deliveries.numbers().into_iter();
+            // The number 0 stands for an unreadable payload, which must fail the comparison.
             Comparison::of(&rows, numbers.filter(|number| *number == 0 || range.contains(number)))
         };
         let destination = &mut self.destination;
-        let is_complete = |it: &Destination| none("missing", &compare(it).missing);
+        let is_complete =
+            |destination: &Destination| none("missing", &compare(destination).missing);
         let mut result = until("every committed event", 60, || is_complete(destination));
         // A consumer can stall in a broker outage. Only what the brokers store shows a loss.
         if let (Err(error), Some(reread)) = (&result, &destination.reread) {
             note(&format!("{error}; reading the topic again with a new consumer"));
-            (destination.deliveries, destination.consumer) = reread()?;
+            let (deliveries, consumer) = reread()?;
+            destination.deliveries = deliveries;
+            destination.consumer = consumer;
             result = until("every committed event in the topic", 20, || is_complete(destination));
         }
         result.unwrap_or_else(|error| fail(&error.to_string()));
+
         let Comparison { missing, reordered, rolled_back, without_row, duplicates } =
             compare(destination);
         expect_now("commit order for each key", none("reordered", &reordered));
@@ -133,7 +147,7 @@ impl<'a> Deployment<'a> {
         Ok(without_row.len())
     }
 
-    /// Ends a phase in which the database cannot have lost a transaction.
+    /// Checks the health and the deliveries after a phase in which the database cannot have lost a transaction.
     pub fn conclude(&mut self) -> Result {
         self.expect_health();
         if self.compare()? > 0 {
@@ -143,6 +157,7 @@ impl<'a> Deployment<'a> {
     }
 }
 
+/// Fails if there are any `events`. The error calls them `what`, and lists the first ten.
 fn none(what: &str, events: &[u64]) -> Result {
     let first = &events[..events.len().min(10)];
     ensure(
@@ -151,7 +166,8 @@ fn none(what: &str, events: &[u64]) -> Result {
     )
 }
 
-/// Lowers the thresholds of the default alerts that the phases expect. A rule that the binary rejects is a failure, and is left out.
+/// Builds the relays' configuration, with lower thresholds for the default alerts that the phases expect.
+/// If the binary rejects an alert rule, this records a failure and leaves the rule out.
 fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result<Value> {
     let rules = [
         json!({"relay_active": {"for": "3s", "clear_after": "1s"}}),

@@ -1,4 +1,4 @@
-//! Finds a fix in the output of `check`, and applies it as printed.
+//! Finds a fix in the output of `pgoutbox check`, and applies it as printed, to prove that it works on a Patroni cluster.
 
 use regex::Regex;
 use serde_json::Value;
@@ -8,10 +8,11 @@ use crate::patroni::Patroni;
 use crate::relay::Relay;
 use crate::report::{ensure, note};
 
+/// The text of a fix, in which commands are enclosed in backticks.
 pub struct Fix(pub String);
 
 impl Fix {
-    /// The fix of the first warning or error whose subject, message or fix contains `text`.
+    /// Returns the fix of the first warning or error whose subject, message or fix contains `text`.
     pub fn find(relay: &Relay, text: &str) -> Result<Self> {
         let problems = relay.problems()?;
         let problem = problems.iter().find(|problem| problem.to_string().contains(text));
@@ -24,7 +25,8 @@ impl Fix {
     pub fn apply(&self, cluster: &Patroni) -> Result {
         let is_command =
             |code: &&str| code.starts_with("patronictl ") || code.starts_with("ALTER ROLE ");
-        let commands: Vec<_> = self.0.split('`').skip(1).step_by(2).filter(is_command).collect();
+        let quoted_spans = self.0.split('`').skip(1).step_by(2);
+        let commands: Vec<_> = quoted_spans.filter(is_command).collect();
         ensure(!commands.is_empty(), format!("the fix has no command: {}", self.0))?;
         for command in commands {
             note(&format!("applying `{command}`"));
@@ -37,16 +39,22 @@ impl Fix {
         Ok(())
     }
 
-    /// Writes the printed value of `setting` to the primary's own file, and runs the printed reload.
+    /// Writes the value that the fix gives for `setting` to the primary's `patroni.yml`, and runs the fix's reload command.
     pub fn apply_to_own_file(&self, cluster: &Patroni, setting: &str) -> Result {
-        let names_file = ["postgresql.parameters", "file", "`patronictl reload"];
-        let names_file = names_file.iter().all(|text| self.0.contains(text));
-        let value = Regex::new(&format!("`{setting}: '([^']*)'`"))?.captures(&self.0);
-        let value = value.filter(|_| names_file).ok_or_else(|| {
-            format!("the fix lacks the value, the member's file or the reload: {}", self.0)
-        })?;
-        note(&format!("setting {} in the primary's file", &value[0]));
-        cluster.primary().write_file(Some((setting, &value[1])))?;
+        let required_phrases = ["postgresql.parameters", "file", "`patronictl reload"];
+        let has_instructions = required_phrases.iter().all(|text| self.0.contains(text));
+        let captures = Regex::new(&format!("`{setting}: '([^']*)'`"))?.captures(&self.0);
+        let assignment = match captures {
+            Some(captures) if has_instructions => captures,
+            _ => {
+                let error =
+                    format!("the fix lacks the value, the member's file or the reload: {}", self.0);
+                return Err(error.into());
+            }
+        };
+
+        note(&format!("setting {} in the primary's file", &assignment[0]));
+        cluster.primary().write_file(Some((setting, &assignment[1])))?;
         self.apply(cluster)
     }
 }

@@ -1,4 +1,4 @@
-//! Three Kafka brokers, a topic with three replicas, and its consumer.
+//! Runs three Kafka brokers for the cluster test, with a topic that has three replicas, and a consumer of that topic.
 
 use std::process::Command;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use crate::server::Server;
 
 const TOPIC: &str = "orders";
 
-/// Enough for every broker to lead some.
+/// The topic has enough partitions for every broker to lead some.
 const PARTITIONS: i32 = 6;
 
-/// The last broker, which no phase kills, is also the controller.
+/// A KRaft cluster. The last broker, which the test never kills, is also the controller.
 pub struct Kafka {
     nodes: Vec<Server>,
     addresses: String,
@@ -46,8 +46,10 @@ impl Brokers for Kafka {
             nodes.push(node);
             addresses.push(address);
         }
+
         let mut cluster = Self { nodes, addresses: addresses.join(",") };
         cluster.start_first(3)?;
+
         let admin: AdminClient<DefaultClientContext> = cluster.client().create()?;
         let topic = NewTopic::new(TOPIC, PARTITIONS, TopicReplication::Fixed(3));
         let topic = topic.set("min.insync.replicas", "2");
@@ -77,6 +79,7 @@ impl Brokers for Kafka {
 }
 
 impl Kafka {
+    /// Starts the first `count` brokers, and waits until all three are up.
     fn start_first(&mut self, count: usize) -> Result {
         for node in &mut self.nodes[..count] {
             let mut broker = java(node, "kafka.Kafka")?;
@@ -88,7 +91,8 @@ impl Kafka {
 
     fn wait_for_replicas(&self) -> Result {
         let client: BaseConsumer = self.client().create()?;
-        until("three in-sync replicas", 120, || {
+        let timeout_seconds = 120;
+        until("three in-sync replicas", timeout_seconds, || {
             let metadata = client.fetch_metadata(Some(TOPIC), Duration::from_secs(5))?;
             let partitions =
                 metadata.topics().iter().flat_map(rdkafka::metadata::MetadataTopic::partitions);
@@ -116,6 +120,7 @@ fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
         partitions.add_partition_offset(TOPIC, partition, Offset::Offset(0))?;
     }
     consumer.assign(&partitions)?;
+
     let deliveries = Deliveries::default();
     let recorder = deliveries.clone();
     let task = Task::spawn(async move {
@@ -130,12 +135,14 @@ fn consume(mut config: ClientConfig) -> Result<(Deliveries, Task)> {
     Ok((deliveries, task))
 }
 
+/// Builds the command that runs a Kafka class. `KAFKA_ARGUMENTS` names a file with further JVM arguments.
 fn java(node: &Server, class: &str) -> Result<Command> {
     let mut java = node.command(variable("JAVA")?);
     java.args(["-Xmx300m", &format!("@{}", variable("KAFKA_ARGUMENTS")?), class]);
     Ok(java)
 }
 
+/// Returns the `server.properties` of a broker. Broker 3 is also the controller, at the address `controller`.
 fn properties(id: u8, address: &str, controller: &str) -> String {
     let (role, listener) = match id {
         3 => (",controller", format!(",CONTROLLER://{controller}")),

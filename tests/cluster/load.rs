@@ -1,4 +1,7 @@
-//! The application: one writer of numbered events, and the comparison of its rows with the deliveries.
+//! Plays the application in the cluster test, and compares the rows that it has written with the deliveries.
+//!
+//! A single writer inserts consecutively numbered events, and rolls back every tenth transaction. An event's payload is
+//! its number, and its ordering key is that number modulo [`KEY_COUNT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,7 +18,8 @@ pub const KEYS: u64 = 13;
 const EVENTS_PER_TRANSACTION: u64 = 4;
 const INTERVAL: Duration = Duration::from_millis(80);
 
-/// Numbers are never reused, and with one writer their order is the commit order.
+/// The number of the next event. Numbers are never reused, and with one writer their order is the commit order.
+/// They skip one transaction at the start, because 0 is reserved for unreadable payloads.
 static NEXT: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
 
 /// The writer does not pause between transactions until it has reached this number.
@@ -34,11 +38,14 @@ pub fn start_burst(events: u64) -> Range<u64> {
     start..end
 }
 
+/// The background writer, which reconnects after errors and stops when dropped.
 pub struct Load {
+    /// Tells the writer the port of the PostgreSQL server to write to.
     port: watch::Sender<u16>,
     _writer: Task,
 }
 
+/// The moment at which a standby was seen to be promoted.
 #[derive(Clone, Copy)]
 pub struct Promoted {
     pub at: Instant,
@@ -74,15 +81,15 @@ impl Load {
     }
 
     /// Moves the writer to this standby as soon as it is promoted, so that only the relay's delay is measured.
-    pub fn follow(&self, standby: u16) -> Promotion {
+    pub fn follow(&self, standby_port: u16) -> Promotion {
         let port = self.port.clone();
         let (sender, result) = watch::channel(None);
         let watcher = Task::spawn(async move {
-            while leave_recovery(standby).await.is_err() {
+            while leave_recovery(standby_port).await.is_err() {
                 sleep(POLL).await;
             }
             let promoted = Promoted { at: Instant::now(), first_event: next_number() };
-            port.send_replace(standby);
+            port.send_replace(standby_port);
             sender.send_replace(Some(promoted));
         });
         Promotion { result, _watcher: watcher }
@@ -92,11 +99,13 @@ impl Load {
 /// The result of comparing the rows with the deliveries, by event number.
 #[derive(Default)]
 pub struct Comparison {
+    /// The events that have a row, but were not delivered.
     pub missing: Vec<u64>,
-    /// First delivered after a later event of the same key.
+    /// The events that were first delivered after a later event of the same key.
     pub reordered: Vec<u64>,
+    /// The events that were delivered although their transaction was rolled back.
     pub rolled_back: Vec<u64>,
-    /// Delivered, but lost by the database.
+    /// The events that were delivered, but whose rows the database has lost.
     pub without_row: Vec<u64>,
     pub duplicates: usize,
 }
@@ -105,7 +114,7 @@ impl Comparison {
     pub fn of(rows: &BTreeSet<u64>, deliveries: impl IntoIterator<Item = u64>) -> Self {
         let mut result = Self::default();
         let mut seen = BTreeSet::new();
-        let mut latest = BTreeMap::new();
+        let mut previous_by_key = BTreeMap::new();
         for number in deliveries {
             if !seen.insert(number) {
                 result.duplicates += 1;
@@ -113,7 +122,9 @@ impl Comparison {
                 result.rolled_back.push(number);
             } else if !rows.contains(&number) {
                 result.without_row.push(number);
-            } else if latest.insert(number % KEYS, number) > Some(number) {
+            } else if let Some(previous) = previous_by_key.insert(number % KEYS, number)
+                && previous > number
+            {
                 result.reordered.push(number);
             }
         }
@@ -122,7 +133,8 @@ impl Comparison {
     }
 }
 
-/// Every tenth transaction. This includes the number 0, which stands for an unreadable payload.
+/// Returns whether the writer rolls back this event, as it does every tenth transaction. That includes the number 0,
+/// so an unreadable payload counts as an event that should not have arrived.
 fn is_rolled_back(number: u64) -> bool {
     (number / EVENTS_PER_TRANSACTION).is_multiple_of(10)
 }

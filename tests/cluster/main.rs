@@ -1,4 +1,7 @@
-//! Failovers and broker outages on real Patroni, Kafka and RabbitMQ clusters. See docs/internals/fault-testing.md.
+//! Tests failovers and broker outages on real Patroni, Kafka and RabbitMQ clusters.
+//!
+//! `make test-cluster` runs this program. It consists of *phases*, each of which injects one kind of fault and checks
+//! the relay's response. See docs/internals/fault-testing.md.
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 

@@ -1,4 +1,7 @@
-//! The `CLUSTER_*` variables.
+//! Reads the options of the cluster test from the environment.
+//!
+//! `CLUSTER_BIN` overrides the binary under test. `CLUSTER_PHASES` lists the phases (test scenarios) to run, separated by
+//! commas. By default, all run except `fixes`.
 
 use std::env;
 use std::path::PathBuf;
@@ -16,6 +19,7 @@ impl Options {
         let binary = variable("CLUSTER_BIN");
         let binary = binary.as_deref().unwrap_or(env!("CARGO_BIN_EXE_pgoutbox"));
         let binary = std::fs::canonicalize(binary).map_err(|error| format!("{binary}: {error}"))?;
+
         let phases: Vec<String> = match variable("CLUSTER_PHASES") {
             Ok(list) => list.split(',').map(|name| name.trim().to_owned()).collect(),
             Err(_) => names().filter(|name| *name != FIXES).map(str::to_owned).collect(),
@@ -36,6 +40,7 @@ impl Options {
     }
 }
 
+/// Returns the value of an environment variable, or an error if it is unset or empty.
 pub fn variable(name: &str) -> Result<String> {
     let value = env::var(name).ok().filter(|value| !value.is_empty());
     Ok(value.ok_or_else(|| format!("{name} is not set: run `make test-cluster`"))?)

@@ -1,4 +1,7 @@
-//! Two PostgreSQL servers under Patroni, with one etcd.
+//! Runs a PostgreSQL primary and standby under Patroni, with one etcd, for the cluster test.
+//!
+//! Functions that test a condition return an error that describes the actual state, so that `wait_until` can poll them.
+//! Its numeric argument is a timeout in seconds.
 
 use std::fs;
 use std::path::Path;
@@ -22,10 +25,10 @@ pub struct Patroni {
 }
 
 impl Patroni {
-    /// Starts a cluster from the programs in `bin`, with these PostgreSQL settings and the role `relay`.
-    pub fn start(bin: &str, parameters: &Value) -> Result<Self> {
+    /// Starts a cluster from the PostgreSQL programs in `bin_dir`, with these server settings, and creates the role `relay`.
+    pub fn start(bin_dir: &str, parameters: &Value) -> Result<Self> {
         let (etcd, address) = start_etcd()?;
-        let member = |name| Member::new(name, &address, bin, parameters);
+        let member = |name| Member::new(name, &address, bin_dir, parameters);
         let mut cluster = Self { members: [member("n1")?, member("n2")?], primary: 0, _etcd: etcd };
         cluster.members[0].start()?;
         until("a primary", 120, || cluster.primary().answers("/primary"))?;
@@ -43,6 +46,7 @@ impl Patroni {
         &self.members[1 - self.primary]
     }
 
+    /// Runs `sql` on the primary as the superuser, and returns the first value of the result.
     pub fn sql(&self, sql: &str) -> Result<String> {
         sql::value(self.primary().port, sql)
     }
@@ -52,7 +56,7 @@ impl Patroni {
         format!("postgres://relay@127.0.0.1:{first},127.0.0.1:{second}/postgres?sslmode=disable")
     }
 
-    /// Runs a command line as an operator with a configured `patronictl` who answers "y".
+    /// Runs a shell command in which `patronictl` is configured for this cluster, and answers "y" to its prompt.
     pub fn shell(&self, line: &str) -> Result<String> {
         let mut shell = self.primary().server.command("sh");
         shell.env("PATH", format!("{}:/usr/bin:/bin", variable("CLUSTER_PATRONI_BIN")?));
@@ -75,26 +79,30 @@ impl Patroni {
 
     /// Succeeds if the standby has a copy of the slot that would survive a promotion.
     pub fn has_slot_copy(&self) -> Result {
-        // A copy is temporary until the slot passes such a record, which is otherwise written every 15 s.
+        // A synchronized slot stays temporary until the primary's slot has passed a running-transactions WAL record.
+        // This writes one, which PostgreSQL otherwise does only every 15 s.
         self.sql("SELECT pg_log_standby_snapshot()")?;
-        let copy = "SELECT CASE WHEN NOT synced THEN 'stale' WHEN temporary THEN 'temporary' \
+        let state_query = "SELECT CASE WHEN NOT synced THEN 'stale' WHEN temporary THEN 'temporary' \
                     ELSE coalesce(invalidation_reason, 'valid') END \
                     FROM pg_replication_slots WHERE slot_name = 'orders'";
-        let copy = sql::value(self.standby().port, copy)?;
-        let copy = if copy.is_empty() { "missing" } else { &copy };
+        let state = sql::value(self.standby().port, state_query)?;
+        let copy = if state.is_empty() { "missing" } else { &state };
         ensure(copy == "valid", format!("the standby's slot is {copy}"))
     }
 }
 
+/// One Patroni process and the PostgreSQL server that it manages.
 pub struct Member {
+    /// The port of PostgreSQL.
     pub port: u16,
     pub server: Server,
     api_port: u16,
+    /// The base content of `patroni.yml`.
     config: Value,
 }
 
 impl Member {
-    fn new(name: &str, etcd: &str, bin: &str, parameters: &Value) -> Result<Self> {
+    fn new(name: &str, etcd: &str, bin_dir: &str, parameters: &Value) -> Result<Self> {
         let server = Server::new(name);
         let port = free_port();
         let api_port = free_port();
@@ -118,7 +126,7 @@ impl Member {
             "postgresql": {
                 "listen": address,
                 "connect_address": address,
-                "bin_dir": bin,
+                "bin_dir": bin_dir,
                 "data_dir": server.path("data"),
                 "pgpass": server.path("pgpass"),
                 "authentication": {
@@ -140,7 +148,8 @@ impl Member {
         Ok(member)
     }
 
-    /// Writes the member's own file, with at most one additional setting. It takes effect on reload.
+    /// Writes `patroni.yml` with the base configuration and, if given, the name and value of one more PostgreSQL setting.
+    /// It takes effect on reload.
     pub fn write_file(&self, setting: Option<(&str, &str)>) -> Result {
         let mut config = self.config.clone();
         if let Some((name, value)) = setting {
@@ -149,7 +158,7 @@ impl Member {
         self.server.write("patroni.yml", &config.to_string(), 0o644)
     }
 
-    /// Writes the member's own file and reloads it.
+    /// Calls [`Self::write_config`], reloads Patroni, and waits until the additional setting, if any, is in effect.
     pub fn configure(&mut self, setting: Option<(&str, &str)>) -> Result {
         self.write_file(setting)?;
         self.signal_patroni(Signal::HUP);
@@ -171,7 +180,7 @@ impl Member {
         Ok(())
     }
 
-    /// An orderly shutdown, which releases the leader lock.
+    /// Shuts the member down cleanly, which releases the leader lock.
     pub fn stop(&mut self) -> Result {
         self.signal_patroni(Signal::TERM);
         let status = self.server.process.as_mut().and_then(|patroni| patroni.wait_for_exit(60_000));
@@ -196,12 +205,15 @@ impl Member {
         }
     }
 
-    /// The pid file outlives a killed server, so the process must also be in the data directory.
+    /// Returns the PID of the running postmaster. The PID file outlives a killed server, so this also checks that the
+    /// process runs in the data directory.
     fn postmaster(&self) -> Option<Pid> {
         let data = self.server.path("data").canonicalize().ok()?;
         let file = fs::read_to_string(data.join("postmaster.pid")).ok()?;
         let number = file.lines().next()?;
-        pid(number).filter(|_| fs::read_link(format!("/proc/{number}/cwd")).ok() == Some(data))
+        let postmaster = pid(number)?;
+        let working_directory = fs::read_link(format!("/proc/{number}/cwd")).ok()?;
+        (working_directory == data).then_some(postmaster)
     }
 
     fn answers(&self, path: &str) -> Result {
@@ -216,6 +228,7 @@ impl Drop for Member {
     }
 }
 
+/// Starts etcd, and returns it with its client address.
 fn start_etcd() -> Result<(Server, String)> {
     let mut server = Server::new("etcd");
     let port = free_port();

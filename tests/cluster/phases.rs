@@ -1,4 +1,7 @@
-//! The phases and their order. A broker cluster runs only during its own phases.
+//! Runs the selected phases of the cluster test in order.
+//!
+//! A *phase* is one scenario: it injects a fault while two relays deliver events, and checks their response.
+//! A broker cluster runs only during its own phases.
 
 mod brokers;
 mod catch_up;
@@ -26,19 +29,20 @@ const FAILOVERS: [(&str, Phase); 4] = [
     ("standby-slots", failover::standby_slots),
 ];
 
-/// The loss of one node, and of two.
+/// The names of the phases that kill one broker node, and two.
 const KAFKA: [&str; 2] = ["kafka-one", "kafka-two"];
 const RABBITMQ: [&str; 2] = ["rabbitmq-one", "rabbitmq-two"];
 
-/// Uses the Kafka cluster, with relays of its own.
+/// The phase that fails PostgreSQL over while parked events are delivered. It uses Kafka, with relays of its own.
 const CATCH_UP: &str = "catch-up";
 
-/// Runs only if selected, on clusters of its own.
+/// The phase that applies the fixes that `pgoutbox check` prints. It runs only if selected, on clusters of its own.
 pub const FIXES: &str = "fixes";
 
-/// Three nodes with one replicated topic or queue.
+/// A broker cluster of three nodes, with one replicated topic or queue.
 pub trait Brokers: Sized {
     fn start() -> Result<Self>;
+    /// Starts a consumer, and returns it with the sink and route that the relays need.
     fn destination(&self) -> Result<Destination>;
     /// Kills the first `count` nodes.
     fn kill(&mut self, count: usize);
@@ -71,7 +75,7 @@ pub fn run(options: &Options) -> Result {
     Ok(())
 }
 
-/// As docs/clouds.md describes it, without `synchronized_standby_slots`.
+/// Starts Patroni with the settings for failover slots from docs/clouds.md, except `synchronized_standby_slots`.
 fn start_patroni() -> Result<Patroni> {
     let parameters = json!({
         "wal_level": "logical",
@@ -120,19 +124,19 @@ fn run_outages(
     options: &Options,
     cluster: &mut Patroni,
     brokers: &mut impl Brokers,
-    [one, two]: [&'static str; 2],
+    [one_node_phase, two_node_phase]: [&'static str; 2],
 ) -> Result {
-    if !options.selects(one) && !options.selects(two) {
+    if !options.selects(one_node_phase) && !options.selects(two_node_phase) {
         return Ok(());
     }
     let mut deployment = step("start of the relays", || {
         Deployment::start(&options.binary, cluster, brokers.destination()?)
     })?;
-    if options.selects(one) {
-        step(one, || brokers::lose_one(&mut deployment, brokers))?;
+    if options.selects(one_node_phase) {
+        step(one_node_phase, || brokers::lose_one(&mut deployment, brokers))?;
     }
-    if options.selects(two) {
-        step(two, || brokers::lose_two(&mut deployment, brokers))?;
+    if options.selects(two_node_phase) {
+        step(two_node_phase, || brokers::lose_two(&mut deployment, brokers))?;
     }
     deployment.stop()
 }

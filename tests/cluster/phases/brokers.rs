@@ -1,4 +1,6 @@
-//! The loss of a minority and of a majority of the brokers.
+//! Tests the loss of one and of two nodes in a broker cluster of three.
+//!
+//! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
 
 use std::fs;
 use std::time::Duration;
@@ -12,9 +14,10 @@ use crate::relay::Relay;
 use crate::report::{ensure, expect, expect_now, expect_throughout, note, until};
 use crate::server::log_of;
 
-/// Longer than a relay retries before it parks the events of an unavailable destination.
+/// The outage lasts longer than a relay retries before it parks the events of an unavailable destination.
 const OUTAGE: Duration = Duration::from_secs(35);
 
+/// Delivery must continue while one node is down.
 pub fn lose_one(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
     brokers.kill(1);
     deployment.expect_delivery("with one node down", 60);
@@ -23,9 +26,12 @@ pub fn lose_one(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> 
     deployment.conclude()
 }
 
+/// Without a quorum, the relay must report `blocked`, raise an alert and park nothing. It must resume afterwards.
 pub fn lose_two(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
-    let relay = &deployment.relays[until("a streaming relay", 30, || deployment.active())?];
+    let active = until("a streaming relay", 30, || deployment.active())?;
+    let relay = &deployment.relays[active];
     let log_start = fs::read(log_of(&relay.name))?.len();
+
     brokers.kill(2);
     let killed = Instant::now();
     let nothing_is_parked = || {
@@ -47,21 +53,25 @@ pub fn lose_two(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> 
     });
     expect_now("no advice to skip events", never_suggests_skipping(relay, log_start));
     expect_now("no parked event", nothing_is_parked());
+
     brokers.restart(2)?;
     deployment.expect_delivery("after the nodes' return", 90);
     deployment.conclude()
 }
 
+/// Fails if an endpoint, a command or the log from the byte offset `log_start` on suggests `parked skip`.
 fn never_suggests_skipping(relay: &Relay, log_start: usize) -> Result {
     let mut texts = Vec::new();
     for path in ["/status", "/readyz", "/alerts"] {
-        texts.push((path, relay.get(path)?.1.into_bytes()));
+        let (_, body) = relay.get(path)?;
+        texts.push((path, body.into_bytes()));
     }
     for command in ["status", "check"] {
         let output = relay.command(&[command]).output()?;
         texts.push((command, [output.stdout, output.stderr].concat()));
     }
     texts.push(("the log", fs::read(log_of(&relay.name))?.split_off(log_start)));
+
     texts.retain(|(_, text)| String::from_utf8_lossy(text).contains("parked skip"));
     let sources: Vec<_> = texts.iter().map(|(source, _)| source).collect();
     ensure(sources.is_empty(), format!("`parked skip` appears in {sources:?}"))

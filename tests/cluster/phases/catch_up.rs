@@ -1,4 +1,8 @@
-//! A PostgreSQL failover while the relay delivers the events that a broker outage has parked.
+//! Tests a PostgreSQL failover during a *catch-up*, in which the relay delivers the events parked in a broker outage.
+//!
+//! The test kills two of three brokers, writes a backlog, and exceeds the WAL budget so that the backlog is parked.
+//! It restarts the brokers, and kills the primary when part of the backlog is delivered. No event may be lost or reordered.
+//! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -17,14 +21,17 @@ use crate::report::{ensure, expect, expect_now, note, until};
 const BACKLOG_EVENTS: u64 = 6000;
 /// At this rate the backlog takes 36 s, which leaves a busy machine enough time to interrupt it.
 const MAX_EVENTS_PER_SECOND: u64 = 150;
-/// A catch-up is in its middle if it has delivered the first number of events, and has the second left.
+/// The failover must happen after this many events of the backlog are delivered.
 const MIN_EVENTS_DELIVERED: usize = 500;
+/// The failover must happen while this many events of the backlog are still parked.
 const MIN_EVENTS_LEFT: usize = 1000;
-/// Parking may take a tenth of the WAL that is written during an outage, so this allows about 11,000 events.
+/// How much WAL to write besides the events. During an outage, the relay limits its parking to a tenth of the WAL
+/// that is written, so this lets it park about 11,000 events.
 const UNRELATED_WAL_MIB: usize = 80;
 
 /// The events that the writer's burst has committed during the outage.
 struct Backlog {
+    /// The numbers of the burst's events, including those that were rolled back. An event's payload is its number.
     numbers: Range<u64>,
     committed_events: usize,
 }
@@ -78,8 +85,8 @@ pub fn settings() -> Value {
 }
 
 pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
-    // Only a listed standby is guaranteed to have the parked events. The standby itself lists none,
-    // so that delivery does not wait for the old primary after the promotion.
+    // Only a standby in `synchronized_standby_slots` is guaranteed to have the parked events. The setting stays empty
+    // on the standby itself, so that delivery does not wait for the old primary after the promotion.
     let old_primary = deployment.cluster.primary;
     let standby_slot = deployment.cluster.standby().server.name.clone();
     deployment.cluster.members[old_primary].configure(Some((STANDBY_SLOTS, &standby_slot)))?;
@@ -90,7 +97,9 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     // A consumer can stall in a broker outage, and would then miss the middle of the catch-up.
     let destination = &mut deployment.destination;
     if let Some(reread) = &destination.reread {
-        (destination.deliveries, destination.consumer) = reread()?;
+        let (deliveries, consumer) = reread()?;
+        destination.deliveries = deliveries;
+        destination.consumer = consumer;
     }
     expect("the middle of the catch-up", 120, || backlog.is_partly_delivered(deployment));
 
@@ -99,6 +108,7 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     wait_for_promotion(deployment, &promotion)?;
     expect_now("an unfinished catch-up at the promotion", backlog.is_partly_delivered(deployment));
 
+    // The old primary returns as a standby, without the additional setting.
     deployment.cluster.members[old_primary].write_file(None)?;
     deployment.cluster.members[old_primary].start()?;
     expect("the end of the catch-up", 300, || {
@@ -134,7 +144,7 @@ fn park_backlog(deployment: &Deployment<'_>) -> Result<Backlog> {
     Ok(backlog)
 }
 
-/// Unlike [`Deployment::expect_health`], this makes no exception for `PgoutboxPublishErrors`.
+/// Fails if any alert is firing. Unlike [`Deployment::expect_health`], this includes `PgoutboxPublishErrors`.
 fn has_no_alerts(deployment: &Deployment<'_>) -> Result {
     for relay in &deployment.relays {
         for severity in ["critical", "warning"] {
