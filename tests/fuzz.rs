@@ -1,5 +1,7 @@
-//! Whatever is cut or flipped in what others send and write is an error or understood, without a panic and without
-//! more memory than there is to read. `make fuzz` does the same for as long as one likes.
+//! Runs each fuzz target on its seed inputs, and on randomly corrupted and truncated versions of them.
+//!
+//! The targets are the parsers of external input. Each must accept or reject any input without panicking, and without
+//! allocating memory for an unchecked length field. `make fuzz` runs the same targets for longer.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets the unexpected shall end there")]
 
@@ -13,28 +15,27 @@ use pgoutbox::internals::fuzz;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-/// What a length could ask for is more, and what there is to read is much less.
+/// The limit on one allocation. It is far above the size of any input, but below what a corrupt length can request.
 const MOST: usize = 1024 * 1024;
-/// For each target.
 const CASES: u32 = 1000;
 
 thread_local! {
-    /// In bytes, since it was last set.
-    static LARGEST: Cell<usize> = const { Cell::new(0) };
+    /// The size of this thread's largest allocation since the value was last reset.
+    static LARGEST_ALLOCATION_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, which remembers the largest allocation of each thread.
+/// Wraps the system allocator, and records the largest allocation of each thread.
 struct Measured;
 
 impl Measured {
     fn note(size: usize) {
-        // At a thread's end there is nothing to be measured any more.
-        LARGEST.try_with(|largest| largest.set(largest.get().max(size))).ok();
+        // The thread-local may be gone while its thread exits, when nothing needs measuring.
+        LARGEST_ALLOCATION_BYTES.try_with(|largest| largest.set(largest.get().max(size))).ok();
     }
 }
 
 #[expect(unsafe_code, reason = "an allocator has no other form")]
-// SAFETY: everything is the system allocator's own.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Measured {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         Self::note(layout.size());
@@ -59,46 +60,51 @@ unsafe impl GlobalAlloc for Measured {
 #[global_allocator]
 static ALLOCATOR: Measured = Measured;
 
-/// The target's first inputs as they are, and then cut and flipped.
-fn holds(target: &str, check: fn(&[u8])) {
+/// Runs `parse` on the target's seed inputs, and then on mutations of them. Panics if it allocates too much at once.
+fn holds(target: &str, parse: fn(&[u8])) {
     let inputs = first_inputs(target);
-    let bounded = |input: &[u8]| {
-        LARGEST.set(0);
-        check(input);
-        let largest = LARGEST.get();
+    let parse_within_limit = |input: &[u8]| {
+        LARGEST_ALLOCATION_BYTES.set(0);
+        parse(input);
+        let largest = LARGEST_ALLOCATION_BYTES.get();
         assert!(largest <= MOST, "{largest} bytes at once for {}", input.len());
     };
-    inputs.iter().for_each(|input| bounded(input));
-    let flips = prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4);
-    let changed = (prop::sample::select(inputs), flips, any::<prop::sample::Index>()).prop_map(
-        |(input, flips, end)| {
+    for input in &inputs {
+        parse_within_limit(input);
+    }
+
+    // A mutation overwrites up to three bytes of a seed, and keeps a random, nonempty prefix.
+    let overwrites = prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4);
+    let mutated_inputs = (prop::sample::select(inputs), overwrites, any::<prop::sample::Index>())
+        .prop_map(|(input, overwrites, end)| {
             let mut input = input.to_vec();
-            for (at, byte) in flips {
+            for (at, byte) in overwrites {
                 *at.get_mut(&mut input) = byte;
             }
             input.truncate(1 + end.index(input.len()));
             Bytes::from(input)
-        },
-    );
+        });
+
     let config = ProptestConfig { cases: CASES, failure_persistence: None, ..Default::default() };
-    let tried = TestRunner::new(config).run(&changed, |input| {
-        bounded(&input);
+    let result = TestRunner::new(config).run(&mutated_inputs, |input| {
+        parse_within_limit(&input);
         Ok(())
     });
-    tried.unwrap_or_else(|failed| panic!("{target}: {failed}"));
+    result.unwrap_or_else(|failed| panic!("{target}: {failed}"));
 }
 
-/// The files in the folders that `fuzz/targets` names.
+/// Reads the target's seed files. Each line of `fuzz/targets` has a target's name, followed by its seed folders.
 fn first_inputs(target: &str) -> Vec<Bytes> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let targets = fs::read_to_string(root.join("fuzz/targets")).unwrap();
-    let mut words = targets.lines().map(str::split_whitespace);
-    let folders = words.find_map(|mut words| (words.next() == Some(target)).then_some(words));
-    let mut left: Vec<PathBuf> = folders.unwrap().map(|folder| root.join(folder)).collect();
+    let mut lines = targets.lines().map(str::split_whitespace);
+    let folders = lines.find_map(|mut words| (words.next() == Some(target)).then_some(words));
+    let mut unvisited: Vec<PathBuf> = folders.unwrap().map(|folder| root.join(folder)).collect();
+
     let mut inputs = Vec::new();
-    while let Some(path) = left.pop() {
+    while let Some(path) = unvisited.pop() {
         if path.is_dir() {
-            left.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            unvisited.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
         } else {
             inputs.push(Bytes::from(fs::read(path).unwrap()));
         }
@@ -106,6 +112,7 @@ fn first_inputs(target: &str) -> Vec<Bytes> {
     inputs
 }
 
+/// Defines one test for each named function of `fuzz`.
 macro_rules! targets {
     ($($target:ident)*) => {$(
         #[test]

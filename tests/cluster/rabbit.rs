@@ -1,4 +1,4 @@
-//! Three RabbitMQ nodes, a quorum queue with a member on each, and its consumer.
+//! Runs three RabbitMQ nodes for the cluster test, with a quorum queue that has a member on each, and its consumer.
 
 use std::net::TcpStream;
 
@@ -21,7 +21,8 @@ use crate::server::Server;
 
 const QUEUE: &str = "orders";
 
-/// The first node leads the queue and gets the relays' connections. The last, which no phase kills, serves the consumer.
+/// A RabbitMQ cluster. The first node leads the queue and gets the relays' connections. The last, which the test never
+/// kills, serves the consumer.
 pub struct Rabbit {
     nodes: Vec<Server>,
     urls: Vec<String>,
@@ -37,6 +38,7 @@ impl Brokers for Rabbit {
         for id in 1..=3 {
             let node = Server::new(format!("rabbit{id}"));
             let port = free_port();
+            // The Erlang flags limit each node to two schedulers without busy waiting, and to the loopback interface.
             let environment = format!(
                 "AMQP_HOME='{home}'\nERL_EPMD_PORT={epmd_port}\n\
                  RABBITMQ_NODENAME=rabbit{id}@localhost\nRABBITMQ_DIST_PORT={}\n\
@@ -56,6 +58,8 @@ impl Brokers for Rabbit {
             cluster.nodes.push(node);
             cluster.urls.push(format!("amqp://guest:guest@127.0.0.1:{port}/%2f"));
         }
+
+        // Start all nodes, and join the others to the first.
         cluster.restart(3)?;
         for node in &cluster.nodes[1..] {
             for words in ["stop_app", "join_cluster rabbit1@localhost", "start_app"] {
@@ -96,7 +100,7 @@ impl Brokers for Rabbit {
     }
 }
 
-/// Starts a private port mapper, because the one that a node would start outlives it.
+/// Starts a private Erlang port mapper, and returns it with its port. One that a node starts would outlive that node.
 fn start_epmd(home: &str) -> Result<(Server, u16)> {
     let mut server = Server::new("epmd");
     let port = free_port();
@@ -104,7 +108,8 @@ fn start_epmd(home: &str) -> Result<(Server, u16)> {
     let mut epmd = server.command("sh");
     epmd.args(["-c", script, home, &port.to_string()]);
     server.start(epmd);
-    until("epmd to listen", 30, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
+    let timeout_seconds = 30;
+    until("epmd to listen", timeout_seconds, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
     Ok((server, port))
 }
 
@@ -114,7 +119,8 @@ async fn declare(url: &str) -> lapin::Result<()> {
     let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
     connection.create_channel().await?.queue_declare(QUEUE.into(), options, arguments).await?;
-    connection.close(200, "done".into()).await
+    let reply_success = 200;
+    connection.close(reply_success, "done".into()).await
 }
 
 async fn consume(url: &str, deliveries: &Deliveries) -> lapin::Result<()> {

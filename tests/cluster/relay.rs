@@ -1,4 +1,4 @@
-//! One instance of the binary under test: its file, its commands and its HTTP endpoint.
+//! Controls one relay instance in the cluster test: writes its configuration, runs its commands and reads its HTTP endpoint.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,11 +19,12 @@ pub struct Relay {
     pub name: String,
     binary: Binary,
     port: u16,
+    /// The running process, which is killed when dropped.
     process: Option<Process>,
 }
 
 impl Relay {
-    /// Writes the configuration: the slot `orders` in `cluster`, and the keys of `config`.
+    /// Writes a configuration file with the settings in `config`, for a relay that reads the slot `orders` in `cluster`.
     pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
         let file = Path::new(LOGS).join(format!("{name}.yaml"));
         let port = free_port();
@@ -48,6 +49,7 @@ impl Relay {
 
     pub fn start(&mut self) -> Result {
         let mut shell = command("sh");
+        // The shell appends the relay's standard output to the file that it gets as `$0`.
         shell.args(["-c", r#"exec "$@" >>"$0""#]).arg(Self::output());
         let command = self.binary.command_in(shell, &["run"]);
         self.process = Some(Process::start(command, &log_of(&self.name)));
@@ -58,6 +60,7 @@ impl Relay {
         self.process = None;
     }
 
+    /// Sends SIGTERM, and fails unless the relay exits successfully within 30 s.
     pub fn stop(&mut self) -> Result {
         let mut process = self.process.take().ok_or("the relay was not started")?;
         process.send(Signal::TERM);
@@ -68,13 +71,14 @@ impl Relay {
         )
     }
 
-    pub fn command(&self, words: &[&str]) -> Command {
+    /// Builds a `pgoutbox` command with this relay's configuration and a timeout of 90 s.
+    pub fn command(&self, args: &[&str]) -> Command {
         let mut timeout = command("timeout");
         timeout.arg("90");
-        self.binary.command_in(timeout, words)
+        self.binary.command_in(timeout, args)
     }
 
-    /// The warnings and errors of `check`.
+    /// Runs `pgoutbox check`, and returns its warnings and errors.
     pub fn problems(&self) -> Result<Vec<Value>> {
         let output = self.command(&["check", "--json"]).output()?;
         let findings: Vec<Value> = serde_json::from_slice(&output.stdout)
@@ -82,6 +86,7 @@ impl Relay {
         Ok(findings.into_iter().filter(|finding| finding["severity"] != "ok").collect())
     }
 
+    /// Requests `path` from the relay's HTTP endpoint, and returns the status code and the body.
     pub fn get(&self, path: &str) -> Result<(u16, String)> {
         let answer = RUNTIME.block_on(http::get(self.port, path));
         Ok(answer.ok_or_else(|| format!("{} does not answer {path}", self.name))?)
@@ -102,7 +107,7 @@ impl Relay {
         ensure(states.contains(&state) && is_ready == (code == 200), actual)
     }
 
-    /// The names of the firing alerts whose `field` has this value.
+    /// Returns the names of the firing alerts whose `field` has this value.
     pub fn alerts(&self, field: &str, value: &str) -> Result<Vec<String>> {
         let status = self.status()?;
         let alerts = status["alerts"].as_array().into_iter().flatten();

@@ -1,4 +1,7 @@
-//! Waiting for states, and the record of a run. An unmet expectation fails the run without ending it.
+//! Waits for conditions in the cluster test, prints its progress and collects its failures.
+//!
+//! [`ensure`] and [`wait_until`] return errors, with which the caller can abort the run. The `expect_` functions instead
+//! record a failure and let the run continue, so that one run shows all failures.
 
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -12,16 +15,18 @@ use crate::common::blocking::pause;
 use crate::server::LOGS;
 
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// The name of the running step, which prefixes every message.
 static STEP: Mutex<&str> = Mutex::new("setup");
 static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Runs a phase or the start of a cluster, and prints its duration.
+/// Runs one step, such as a test scenario or the start of a cluster, and prints its result and duration.
 pub fn step<T>(name: &'static str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     *STEP.lock() = name;
-    let (started, failures) = (Instant::now(), FAILURES.lock().len());
+    let started = Instant::now();
+    let earlier_failures = FAILURES.lock().len();
     note("begins");
     let value = body()?;
-    let verdict = if FAILURES.lock().len() == failures { "ok" } else { "FAILED" };
+    let verdict = if FAILURES.lock().len() == earlier_failures { "ok" } else { "FAILED" };
     note(&format!("{verdict} in {} s", started.elapsed().as_secs()));
     Ok(value)
 }
@@ -35,8 +40,10 @@ pub fn fail(text: &str) {
     FAILURES.lock().push(format!("{}: {text}", STEP.lock()));
 }
 
+/// Prints the recorded failures, and returns the exit code of the run.
 pub fn conclude() -> ExitCode {
-    let (failures, seconds) = (FAILURES.lock(), STARTED.elapsed().as_secs());
+    let failures = FAILURES.lock();
+    let seconds = STARTED.elapsed().as_secs();
     if failures.is_empty() {
         println!("cluster test passed in {seconds} s");
         return ExitCode::SUCCESS;
@@ -48,11 +55,11 @@ pub fn conclude() -> ExitCode {
     ExitCode::FAILURE
 }
 
-pub fn ensure(condition: bool, otherwise: impl Into<String>) -> Result {
-    if condition { Ok(()) } else { Err(otherwise.into().into()) }
+pub fn ensure(condition: bool, error_message: impl Into<String>) -> Result {
+    if condition { Ok(()) } else { Err(error_message.into().into()) }
 }
 
-/// Repeats `probe` until it succeeds. After `seconds`, returns its last error.
+/// Repeats `probe` every 250 ms until it succeeds. After `seconds`, returns its last error. `what` names the condition.
 pub fn until<T>(what: &str, seconds: u64, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     loop {
@@ -64,18 +71,19 @@ pub fn until<T>(what: &str, seconds: u64, mut probe: impl FnMut() -> Result<T>) 
     }
 }
 
-/// Like [`until`], for the product's behavior: a timeout is recorded, and the run continues.
+/// Waits like [`wait_until`], but records a timeout as a failure and returns `None`. Use it for the relay's behavior.
 pub fn expect<T>(what: &str, seconds: u64, probe: impl FnMut() -> Result<T>) -> Option<T> {
     until(what, seconds, probe).inspect_err(|error| fail(&error.to_string())).ok()
 }
 
+/// Records a failure if `result` is an error.
 pub fn expect_now(what: &str, result: Result) {
     if let Err(error) = result {
         fail(&format!("expected {what}: {error}"));
     }
 }
 
-/// Expects `probe` to succeed at least once, and every time until `end`.
+/// Runs `probe` at least once, and then every 500 ms until `end`. Its first error is recorded as a failure.
 pub fn expect_throughout(what: &str, end: Instant, mut probe: impl FnMut() -> Result) {
     loop {
         match probe() {

@@ -1,4 +1,6 @@
-//! A server's directory, account and log.
+//! Runs one server process of the cluster test, such as etcd or a broker, with its own temporary directory and log file.
+//!
+//! Servers may run under another operating system account than the test, because PostgreSQL refuses to run as root.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -16,7 +18,7 @@ pub const LOGS: &str = "target/cluster";
 
 pub struct Server {
     pub name: String,
-    /// Declared before the directory, so that it is dropped first.
+    /// The running process, which is killed when dropped. It is declared before the directory, so that it is dropped first.
     pub process: Option<Process>,
     directory: TempDir,
 }
@@ -34,6 +36,7 @@ impl Server {
         self.directory().join(file)
     }
 
+    /// Writes a file in the server's directory with these Unix permissions, and makes the server's account its owner.
     pub fn write(&self, file: &str, text: &str, mode: u32) -> Result {
         let path = self.path(file);
         fs::write(&path, text)?;
@@ -42,7 +45,7 @@ impl Server {
         Ok(())
     }
 
-    /// A command in the server's directory and account, without the caller's settings and proxies.
+    /// Builds a command that runs in the server's directory and account, without the caller's environment variables.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = server_command(program);
         command.current_dir(self.directory());
@@ -59,9 +62,10 @@ impl Server {
         self.process = None;
     }
 
+    /// Waits up to 180 s for `text`, which announces that the server has started, to appear in its log.
     pub fn wait_for_log(&self, text: &str) -> Result {
         until(&format!("{} to start", self.name), 180, || {
-            let log = self.process.as_ref().ok_or("it was not started")?.output().1;
+            let (_, log) = self.process.as_ref().ok_or("it was not started")?.output();
             ensure(log.contains(text), format!("its log lacks `{text}`"))
         })
     }

@@ -1,4 +1,4 @@
-//! The superuser's queries, each on a new connection.
+//! Runs the cluster test's queries as the PostgreSQL superuser, each on a new connection to a local port.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub async fn connect(port: u16) -> std::result::Result<Client, Error> {
     Ok(client)
 }
 
-/// The first column of each row, as text.
+/// Runs `sql`, and returns the first column of each row as text. NULL becomes the empty string.
 pub fn column(port: u16, sql: &str) -> Result<Vec<String>> {
     let query = async { connect(port).await?.simple_query(sql).await };
     let messages = RUNTIME.block_on(async { timeout(Duration::from_secs(20), query).await })?;
@@ -30,7 +30,7 @@ pub fn column(port: u16, sql: &str) -> Result<Vec<String>> {
     Ok(messages.iter().filter_map(first).collect())
 }
 
-/// The first value of the result, or the empty string.
+/// Runs `sql`, and returns the first column of the first row, or the empty string if there is no row.
 pub fn value(port: u16, sql: &str) -> Result<String> {
     Ok(column(port, sql)?.into_iter().next().unwrap_or_default())
 }

@@ -1,4 +1,7 @@
-//! What the code of a layer must not contain.
+//! Checks that each layer of `src` is free of what the architecture forbids there, such as a clock in the core.
+//!
+//! A *rule* is a function that takes a tokenized source file and returns a message for each violation. Module paths are
+//! written with `/` instead of `::`. A *pattern* is a sequence of tokens, separated by spaces.
 
 use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
@@ -50,37 +53,41 @@ const SQL_COMMANDS: [&str; 14] = [
     "SHOW", "DO", "BEGIN", "COMMIT",
 ];
 
+/// Reports each token for whose index `is_banned` returns true.
 fn tokens(source: &Source, is_banned: impl Fn(usize) -> bool) -> Vec<String> {
-    let banned = (0..source.tokens.len()).filter(|at| is_banned(*at));
-    banned.map(|at| source.violation(at, source.text(at))).collect()
+    let banned = (0..source.tokens.len()).filter(|index| is_banned(*index));
+    banned.map(|index| source.violation(index, source.text(index))).collect()
 }
 
 fn patterns(source: &Source, banned: &[&str]) -> Vec<String> {
-    tokens(source, |at| banned.iter().any(|pattern| source.matches(at, pattern)))
+    tokens(source, |index| banned.iter().any(|pattern| source.matches(index, pattern)))
 }
 
+/// Reports each path that lies within a `banned` module, unless it also lies within an `allowed` one.
 fn paths(source: &Source, banned: &[&str], allowed: &[&str]) -> Vec<String> {
     let is_in = |path: &str, list: &[&str]| list.iter().any(|module| is_within(path, module));
     let mut found = source.paths();
     found.retain(|(_, path)| is_in(path, banned) && !is_in(path, allowed));
-    found.iter().map(|(at, path)| source.violation(*at, &path.replace('/', "::"))).collect()
+    found.iter().map(|(index, path)| source.violation(*index, &path.replace('/', "::"))).collect()
 }
 
-/// String literals are exempt: log field names and messages are public interfaces.
+/// Reports identifiers that are specific to PostgreSQL. String literals are exempt, because log field names and
+/// messages are public interfaces.
 fn postgres_names(source: &Source) -> Vec<String> {
-    tokens(source, |at| {
-        let name = source.text(at);
+    tokens(source, |index| {
+        let name = source.text(index);
         let has_word = name.split('_').any(|it| ["lsn", "LSN", "postgres"].contains(&it));
         !name.contains('"') && (has_word || name.contains("Lsn") || name == "SqlSession")
     })
 }
 
+/// Reports async code, clocks, I/O and unseeded randomness.
 fn nondeterminism(source: &Source) -> Vec<String> {
     let io = ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "crate/net"];
     let seeded = ["rand/Rng", "rand/SeedableRng", "rand/rngs/SmallRng"];
     [
         patterns(source, &["async", "await", ":: now", "Now :: read", ". elapsed (", ":: elapsed"]),
-        // `Pauses::after` takes its jitter from the thread's generator.
+        // The last pattern is the method of `BackoffPolicy` that takes its jitter from the thread's unseeded generator.
         patterns(source, &["from_os_rng", "try_from_os_rng", ". after ("]),
         patterns(source, &CONSOLE),
         paths(source, &io, &[]),
@@ -90,10 +97,11 @@ fn nondeterminism(source: &Source) -> Vec<String> {
     .concat()
 }
 
-/// A string counts as SQL if it starts with a command; a message may quote a statement.
+/// Reports SQL, and uses of the PostgreSQL client. A string counts as SQL only if it starts with a command or names a
+/// `.sql` file, so that a message may quote a statement.
 fn database_access(source: &Source) -> Vec<String> {
-    let is_sql = |at| {
-        let Some((_, text)) = source.text(at).split_once('"') else { return false };
+    let is_sql = |index| {
+        let Some((_, text)) = source.text(index).split_once('"') else { return false };
         let first = text.split(|it: char| !it.is_alphabetic()).find(|word| !word.is_empty());
         first.is_some_and(|word| SQL_COMMANDS.contains(&word)) || text.ends_with(".sql\"")
     };
@@ -117,6 +125,7 @@ fn console_access(source: &Source) -> Vec<String> {
     patterns(source, &CONSOLE)
 }
 
+/// Reports uses of crates that [`CRATE_OWNERS`] reserves for other modules.
 fn foreign_crates(source: &Source) -> Vec<String> {
     let is_owner = |owners: &[&str]| owners.iter().any(|owner| is_within(&source.path, owner));
     let foreign = OWNERS.iter().filter(|(_, owners)| !is_owner(owners));
@@ -149,9 +158,12 @@ fn only_the_client_writes_timeouts_into_sql() {
             return Vec::new();
         }
         let settings = ["statement_timeout", "lock_timeout", "session_timeout"];
-        tokens(source, |at| {
-            let mut rests = settings.iter().flat_map(|name| source.text(at).split(*name).skip(1));
-            rests.any(|rest| rest.trim_start().starts_with('=') || rest.starts_with(" TO "))
+        tokens(source, |index| {
+            // Look at the text after each mention of a setting, to see whether it is an assignment.
+            let mut suffixes =
+                settings.iter().flat_map(|name| source.text(index).split(*name).skip(1));
+            suffixes
+                .any(|suffix| suffix.trim_start().starts_with('=') || suffix.starts_with(" TO "))
         })
     };
     let examples = [r#""SET LOCAL lock_timeout = '1s'""#, r#""SET statement_timeout TO 0""#];

@@ -1,10 +1,13 @@
-//! Modules depend on each other in one direction only.
+//! Checks that the modules of `src` depend on each other in one direction only.
+//!
+//! A module may use itself and those that its parent declares before it. Paths are written with `/` instead of `::`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source, is_within};
 
+/// The top-level modules, from the lowest layer to the highest.
 const FOLDERS: [&str; 14] = [
     "primitives",
     "schema",
@@ -22,6 +25,7 @@ const FOLDERS: [&str; 14] = [
     "cli",
 ];
 
+/// The modules of `postgres`, from the lowest layer to the highest.
 const POSTGRES_FOLDERS: [&str; 10] = [
     "client",
     "replication",
@@ -35,7 +39,7 @@ const POSTGRES_FOLDERS: [&str; 10] = [
     "backend",
 ];
 
-/// By folder, the files that must not be part of a cycle among the files under that folder.
+/// Each entry is a folder, and those of its files that must not be part of a dependency cycle within that folder.
 const ACYCLIC: [(&str, &[&str]); 6] = [
     ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
     ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "tracker"]),
@@ -48,45 +52,56 @@ const ACYCLIC: [(&str, &[&str]); 6] = [
     ("admin/check", &["sinks"]),
 ];
 
+/// Returns the modules that the file at `path` declares, in order.
 fn modules_of(path: &str) -> Vec<&'static str> {
     ALL.iter().find(|source| source.path == path).unwrap().modules()
 }
 
-/// The first segment of `path` after `prefix`.
+/// Returns the first segment of `path` after `prefix`.
 fn child<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     path.strip_prefix(prefix)?.split('/').next()
 }
 
-/// Modules under `prefix` that are missing from `order`, or that use a later one.
+/// Reports the modules under `prefix` that are missing from `order`, or that use a later one.
 fn order_violations(prefix: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
     let rank = |module: &str| order.iter().position(|name| *name == module);
     let mut found = Vec::new();
+    let may_use = |user: &str, used: &str| match (rank(user), rank(used)) {
+        (Some(user_rank), Some(used_rank)) => used_rank <= user_rank,
+        _ => false,
+    };
     let absolute = format!("crate/{prefix}");
+
     for source in sources.iter().filter(|source| !["lib", "main"].contains(&&*source.path)) {
         let Some(own) = child(&source.path, prefix) else { continue };
         if rank(own).is_none() {
             found.push(format!("{}.rs: `{own}` is not a layer", source.path));
         }
-        for (at, path) in source.paths() {
+        for (token_index, path) in source.paths() {
             if let Some(used) = child(&path, &absolute)
-                && (rank(used).is_none() || rank(used) > rank(own))
+                && !may_use(own, used)
             {
-                found.push(source.violation(at, &format!("`{own}` uses `{used}`")));
+                found.push(source.violation(token_index, &format!("`{own}` uses `{used}`")));
             }
         }
     }
     found
 }
 
-/// One cycle through each of the `files` that is part of one.
+/// Describes one dependency cycle within `folder` for each of the `files` that is part of any.
 fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
     let prefix = format!("{folder}/");
-    let members: BTreeMap<_, _> =
-        sources.iter().filter_map(|it| Some((it.path.strip_prefix(&prefix)?, it))).collect();
+    let members: BTreeMap<_, _> = sources
+        .iter()
+        .filter_map(|source| Some((source.path.strip_prefix(&prefix)?, source)))
+        .collect();
+    // Finds the file that defines a path. Parents sort before their children, so the last match is the innermost.
     let file_of = |(_, path): (usize, String)| {
         let path = path.strip_prefix("crate/")?.strip_prefix(&prefix)?;
         members.keys().copied().rfind(|file| is_within(path, file))
     };
+
+    // A depth-first search, in which `trail` describes the way from `start` to a file.
     let cycle_through = |start: &&str| {
         let mut pending = vec![(*start, format!("{folder}: {start}"))];
         let mut seen = BTreeSet::new();
@@ -138,6 +153,7 @@ fn the_listed_files_are_in_no_cycle() {
     assert_none(&ACYCLIC.map(|(folder, files)| cycles(folder, files, &PRODUCTION)).concat());
 }
 
+/// Returns the violations of one made-up file, if the layers under `prefix` are `low`, `middle` and `high`.
 fn example(prefix: &str, path: &str, text: &str) -> Vec<String> {
     order_violations(prefix, &["low", "middle", "high"], &[Source::new(path, text)])
 }

@@ -1,10 +1,11 @@
-//! A fault that no test injects proves nothing.
+//! Checks that some test uses each sabotage fault, because a deliberate bug that no test enables proves nothing.
 
 use std::fs;
 use std::path::Path;
 
 use super::assert_none;
 
+/// Returns the concatenated text of the Rust files at or under `path`.
 fn rust_text(path: &Path) -> String {
     match fs::read_dir(path) {
         Ok(entries) => entries.map(|entry| rust_text(&entry.unwrap().path())).collect(),
@@ -15,11 +16,17 @@ fn rust_text(path: &Path) -> String {
     }
 }
 
-/// The variants that `tests` names neither as a path nor as a string in snake case.
+/// Returns the variants of the enum `Fault` in `definition` that `tests` names neither as a path nor as a snake-case string.
 fn unused(definition: &str, tests: &str) -> Vec<String> {
-    let body = definition.split_once("pub enum Fault {").unwrap().1.split_once("\n}").unwrap().0;
-    let variants =
-        body.lines().filter_map(|it| it.trim().strip_suffix(',')).filter(|it| !it.contains(' '));
+    let (_, after_header) = definition.split_once("pub enum Fault {").unwrap();
+    let (body, _) = after_header.split_once("\n}").unwrap();
+    // A variant is a single word with a comma. Comments and attributes do not have that form.
+    let variants = body
+        .lines()
+        .filter_map(|line| line.trim().strip_suffix(','))
+        .filter(|line| !line.contains(' '));
+
+    // Without its underscores, a snake-case name equals the variant in lower case.
     let tests = tests.replace('_', "");
     let is_used = |name: &&str| {
         tests.contains(&format!("Fault::{name}"))
@@ -30,7 +37,9 @@ fn unused(definition: &str, tests: &str) -> Vec<String> {
 
 #[test]
 fn every_fault_is_injected_by_a_test() {
+    // First prove on an example that an unused variant is detected.
     assert_eq!(unused("pub enum Fault {\nAb,\nCdEf,\nGh,\n}", "Fault::Ab \"cd_ef\""), ["Gh"]);
+
     let text = |path: &str| rust_text(&Path::new(env!("CARGO_MANIFEST_DIR")).join(path));
     assert_none(&unused(&text("src/primitives/sabotage.rs"), &text("tests")));
 }

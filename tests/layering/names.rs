@@ -1,36 +1,42 @@
-//! Naming rules for types and files.
+//! Checks two naming rules in `src`: type names are unique within a top-level folder, and no file is named `mod.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::assert_none;
 use super::source::{ALL, PRODUCTION, Source};
 
-/// The types that a file defines at its top level.
+/// Returns the names of the types that a file defines at its top level.
 fn types(source: &Source) -> Vec<&str> {
     let mut found = Vec::new();
     let mut depth = 0;
-    for at in 0..source.tokens.len() {
-        match source.text(at) {
+    for index in 0..source.tokens.len() {
+        match source.text(index) {
             "{" => depth += 1,
             "}" => depth -= 1,
-            "struct" | "enum" | "trait" | "type" if depth == 0 => found.push(source.text(at + 1)),
+            "struct" | "enum" | "trait" | "type" if depth == 0 => {
+                found.push(source.text(index + 1))
+            }
             _ => {}
         }
     }
     found
 }
 
-/// Type names that are defined twice in one top-level folder. Different sinks may use the same name.
+/// Reports type names that are defined twice in one top-level folder. Different sinks may use the same name.
 fn duplicates(sources: &[Source]) -> Vec<String> {
+    // Maps a top-level folder and a type name to the files that define such a type.
     let mut defined: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for source in sources {
         for name in types(source) {
-            defined.entry((source.path.split('/').next(), name)).or_default().push(&source.path);
+            let folder = source.path.split('/').next();
+            defined.entry((folder, name)).or_default().push(&source.path);
         }
     }
+
     defined.retain(|_, files| {
         let sinks = files.iter().filter_map(|file| file.strip_prefix("sink/")?.split('/').next());
-        files.len() > 1 && sinks.collect::<BTreeSet<_>>().len() < files.len()
+        let is_once_per_sink = sinks.collect::<BTreeSet<_>>().len() == files.len();
+        files.len() > 1 && !is_once_per_sink
     });
     defined.iter().map(|((_, name), files)| format!("`{name}`: {}", files.join(", "))).collect()
 }

@@ -1,4 +1,6 @@
-//! Reads source files as tokens and resolves the paths in them.
+//! Splits the files of `src` into tokens, and resolves the Rust paths in them, for the layering tests.
+//!
+//! Comments and whitespace are dropped. Paths are written with `/` instead of `::`, so that they compare with file names.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +9,7 @@ use std::sync::LazyLock;
 /// Every file under `src`, sorted by path.
 pub static ALL: LazyLock<Vec<Source>> = LazyLock::new(read_all);
 
-/// The same without unit tests.
+/// The files under `src` without their unit tests and test-only modules.
 pub static PRODUCTION: LazyLock<Vec<Source>> = LazyLock::new(|| without_tests(&ALL));
 
 /// An identifier, a literal, `::` or one punctuation character.
@@ -17,8 +19,9 @@ pub struct Token {
     pub text: String,
 }
 
+/// One tokenized source file.
 pub struct Source {
-    /// Relative to `src`, without `.rs`.
+    /// The file's path relative to `src`, without `.rs`.
     pub path: String,
     pub tokens: Vec<Token>,
 }
@@ -38,54 +41,60 @@ impl Source {
         Self { path: path.to_owned(), tokens }
     }
 
-    /// The token at an index; empty past the end.
-    pub fn text(&self, at: usize) -> &str {
-        self.tokens.get(at).map_or("", |token| &token.text)
+    /// Returns the text of the token at `index`, or an empty string past the end.
+    pub fn text(&self, index: usize) -> &str {
+        self.tokens.get(index).map_or("", |token| &token.text)
     }
 
     /// Whether the space-separated tokens of `pattern` start at this index.
-    pub fn matches(&self, at: usize, pattern: &str) -> bool {
-        pattern.split(' ').zip(at..).all(|(text, at)| self.text(at) == text)
+    pub fn matches(&self, index: usize, pattern: &str) -> bool {
+        pattern.split(' ').zip(index..).all(|(text, index)| self.text(index) == text)
     }
 
-    pub fn violation(&self, at: usize, what: &str) -> String {
-        format!("{}.rs:{}: {what}", self.path, self.tokens[at].line)
+    /// Formats a message about the token at `index`, with its file and line.
+    pub fn violation(&self, index: usize, what: &str) -> String {
+        format!("{}.rs:{}: {what}", self.path, self.tokens[index].line)
     }
 
     /// The modules that this file declares with `mod name;`, in order.
     pub fn modules(&self) -> Vec<&str> {
-        (0..self.tokens.len()).filter_map(|at| self.module_at(at)).collect()
+        (0..self.tokens.len()).filter_map(|index| self.module_at(index)).collect()
     }
 
-    fn module_at(&self, at: usize) -> Option<&str> {
-        (self.text(at) == "mod" && self.text(at + 2) == ";").then(|| self.text(at + 1))
+    /// Returns the module's name if a declaration `mod name;` starts at `index`.
+    fn module_at(&self, index: usize) -> Option<&str> {
+        (self.text(index) == "mod" && self.text(index + 2) == ";").then(|| self.text(index + 1))
     }
 
-    /// Every path with its token index, such as `std/io` or `crate/sink/Lane`. Groups, `self` and `super` are resolved.
+    /// Returns every path, such as `std/io` or `crate/sink/Lane`, with its token index. Groups, `self` and `super` are resolved.
     pub fn paths(&self) -> Vec<(usize, String)> {
         let mut paths = Vec::new();
-        let mut at = 0;
+        let mut index = 0;
+        // The name and end index of each enclosing `mod name { … }`, outermost first.
         let mut inline_modules = Vec::new();
-        while at < self.tokens.len() {
-            inline_modules.retain(|(_, end)| at < *end);
-            if self.text(at) == "mod" && self.text(at + 2) == "{" {
-                inline_modules.push((self.text(at + 1), self.item_end(at)));
+        while index < self.tokens.len() {
+            inline_modules.retain(|(_, end)| index < *end);
+            if self.text(index) == "mod" && self.text(index + 2) == "{" {
+                inline_modules.push((self.text(index + 1), self.item_end(index)));
             }
-            if self.text(at + 1) != "::"
-                || self.text(at) == "use"
-                || !self.text(at).starts_with(is_word)
-            {
-                at += 1;
+
+            let starts_path = self.text(index + 1) == "::"
+                && self.text(index) != "use"
+                && self.text(index).starts_with(is_word);
+            if !starts_path {
+                index += 1;
                 continue;
             }
+
+            // A relative path starts at the current module.
             let mut base = Vec::new();
-            if ["self", "super"].contains(&self.text(at)) {
+            if ["self", "super"].contains(&self.text(index)) {
                 base.push("crate");
                 base.extend(
                     self.path.split('/').chain(inline_modules.iter().map(|(name, _)| *name)),
                 );
             }
-            at = self.expand(at, base, &mut paths);
+            index = self.expand(index, base, &mut paths);
         }
         paths
     }
@@ -93,19 +102,19 @@ impl Source {
     /// Appends the paths of the use tree at this index, and returns the index after it.
     fn expand<'a>(
         &'a self,
-        mut at: usize,
+        mut index: usize,
         mut prefix: Vec<&'a str>,
         paths: &mut Vec<(usize, String)>,
     ) -> usize {
-        match self.text(at) {
+        match self.text(index) {
             "{" => {
-                at += 1;
+                index += 1;
                 loop {
-                    at = match self.text(at) {
-                        "}" | "" => return at + 1,
-                        "," => at + 1,
-                        "as" => at + 2,
-                        _ => self.expand(at, prefix.clone(), paths),
+                    index = match self.text(index) {
+                        "}" | "" => return index + 1,
+                        "," => index + 1,
+                        "as" => index + 2,
+                        _ => self.expand(index, prefix.clone(), paths),
                     };
                 }
             }
@@ -115,25 +124,25 @@ impl Source {
             }
             name => prefix.push(name),
         }
-        if self.text(at + 1) == "::" {
-            return self.expand(at + 2, prefix, paths);
+        if self.text(index + 1) == "::" {
+            return self.expand(index + 2, prefix, paths);
         }
-        paths.push((at, prefix.join("/")));
-        at + 1
+        paths.push((index, prefix.join("/")));
+        index + 1
     }
 
     /// The index after the item that starts at this index.
     fn item_end(&self, start: usize) -> usize {
         let mut depth = 0;
-        for at in start..self.tokens.len() {
-            match self.text(at) {
+        for index in start..self.tokens.len() {
+            match self.text(index) {
                 "{" | "(" | "[" => depth += 1,
-                "}" | ")" | "]" if depth == 0 => return at,
+                "}" | ")" | "]" if depth == 0 => return index,
                 "}" | ")" | "]" => depth -= 1,
                 _ => {}
             }
-            if depth == 0 && ["}", ";", ","].contains(&self.text(at)) {
-                return at + 1;
+            if depth == 0 && ["}", ";", ","].contains(&self.text(index)) {
+                return index + 1;
             }
         }
         self.tokens.len()
@@ -151,16 +160,19 @@ fn without_tests(sources: &[Source]) -> Vec<Source> {
     let mut test_modules = Vec::new();
     for source in sources {
         let mut tokens = Vec::new();
-        let mut at = 0;
-        while let Some(token) = source.tokens.get(at) {
-            if source.matches(at, "# [ cfg ( test )") || source.matches(at, "# [ cfg ( all ( test")
+        let mut index = 0;
+        while let Some(token) = source.tokens.get(index) {
+            if source.matches(index, "# [ cfg ( test )")
+                || source.matches(index, "# [ cfg ( all ( test")
             {
-                at = source.item_end(at);
-                test_modules
-                    .extend(source.module_at(at - 3).map(|name| format!("{}/{name}", source.path)));
+                index = source.item_end(index);
+                // If the item is `mod name;`, these are its last three tokens.
+                if let Some(name) = source.module_at(index - 3) {
+                    test_modules.push(format!("{}/{name}", source.path));
+                }
             } else {
                 tokens.push(token.clone());
-                at += 1;
+                index += 1;
             }
         }
         kept.push(Source { path: source.path.clone(), tokens });
@@ -173,31 +185,35 @@ fn is_word(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-/// The length in bytes of the token, comment or blank at the start of `text`.
+/// Returns the length in bytes of the token, comment or whitespace character at the start of `text`.
 fn token_length(text: &str) -> usize {
-    let through = |from: usize, end: &str| {
-        text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
+    // Returns the length up to and including the first `end` at or after the offset `from`.
+    let length_through = |from: usize, end: &str| {
+        text[from..].find(end).map_or(text.len(), |offset| from + offset + end.len())
     };
+    // A raw string ends with a quote and as many hashes as it began with.
     if let Some(raw) = text.strip_prefix('r').or_else(|| text.strip_prefix("br"))
         && let Some(body) = raw.trim_start_matches('#').strip_prefix('"')
     {
         let end = format!("\"{}", "#".repeat(raw.len() - body.len() - 1));
-        return through(text.len() - body.len(), &end);
+        return length_through(text.len() - body.len(), &end);
     }
+
     let mut characters = text.chars();
     match (characters.next().unwrap(), characters.next(), characters.next()) {
-        ('/', Some('/'), _) => through(2, "\n"),
-        ('/', Some('*'), _) => through(2, "*/"),
+        ('/', Some('/'), _) => length_through(2, "\n"),
+        ('/', Some('*'), _) => length_through(2, "*/"),
         (':', Some(':'), _) => 2,
-        ('\'', Some('\\'), _) => through(3, "'"),
-        ('\'', _, Some('\'')) => through(1, "'"),
+        // These are character literals, with and without an escape. A lifetime matches neither.
+        ('\'', Some('\\'), _) => length_through(3, "'"),
+        ('\'', _, Some('\'')) => length_through(1, "'"),
         ('"', ..) => {
             let bytes = text.as_bytes();
-            let mut at = 1;
-            while bytes[at] != b'"' {
-                at += if bytes[at] == b'\\' { 2 } else { 1 };
+            let mut offset = 1;
+            while bytes[offset] != b'"' {
+                offset += if bytes[offset] == b'\\' { 2 } else { 1 };
             }
-            at + 1
+            offset + 1
         }
         (first, ..) if is_word(first) => text.find(|it| !is_word(it)).unwrap_or(text.len()),
         (first, ..) => first.len_utf8(),
@@ -227,6 +243,7 @@ fn read_all() -> Vec<Source> {
 fn comments_and_literals_contain_no_paths() {
     let text = r##"/* a::b */ f::<'a>('"', '\'', "\" c::d //", r#"" e::f"#, g::h) // i::j"##;
     let paths: Vec<_> = Source::new("low", text).paths().into_iter().map(|it| it.1).collect();
+    // The turbofish counts as a path, which is harmless.
     assert_eq!(paths, ["f/<", "g/h"]);
 }
 
@@ -239,5 +256,7 @@ fn only_test_code_is_removed() {
         Source::new("low/real", ""),
     ]);
     assert_eq!(kept.iter().map(|it| &it.path).collect::<Vec<_>>(), ["low", "low/real"]);
-    assert_eq!((kept[0].modules(), kept[0].tokens.len()), (vec!["real", "last"], 6));
+    assert_eq!(kept[0].modules(), vec!["real", "last"]);
+    // Only the two declarations remain, with three tokens each.
+    assert_eq!(kept[0].tokens.len(), 6);
 }

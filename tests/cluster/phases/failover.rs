@@ -1,4 +1,7 @@
-//! Planned and unplanned changes of the primary.
+//! Tests planned and unplanned changes of the primary in a Patroni cluster of two members, while relays deliver events.
+//!
+//! Each scenario leaves a healthy cluster for the next. The numeric arguments of the functions that wait for a condition
+//! are timeouts in seconds.
 
 use std::time::Duration;
 
@@ -13,14 +16,15 @@ use crate::{Result, sql};
 
 pub const STANDBY_SLOTS: &str = "synchronized_standby_slots";
 
-/// Seconds from the promotion to the first delivery.
+/// The target for the time from a promotion to the first delivery.
 const GOAL: f64 = 5.0;
 const GOAL_AFTER_FREEZE: f64 = 30.0;
 
+/// Switches over to the standby and back. In between, the relay must warn while the standby lacks the slot.
 pub fn switchover(deployment: &mut Deployment<'_>) -> Result {
     // Keeps the old primary without a copy of the slot for as long as it takes to see the warnings.
-    let old = deployment.cluster.primary;
-    deployment.cluster.members[old].configure(Some(("sync_replication_slots", "off")))?;
+    let old_primary = deployment.cluster.primary;
+    deployment.cluster.members[old_primary].configure(Some(("sync_replication_slots", "off")))?;
     switch(deployment)?;
     expect("an alert about the unsynchronized slot", 20, || {
         deployment.relays[deployment.active()?].fires(NOT_SYNCHRONIZED)
@@ -28,55 +32,66 @@ pub fn switchover(deployment: &mut Deployment<'_>) -> Result {
     expect("a warning about the unsynchronized slot", 5, || {
         ensure(warns_about_slot(deployment)?, "`check` has none")
     });
-    deployment.cluster.members[old].configure(None)?;
+
+    deployment.cluster.members[old_primary].configure(None)?;
     expect_slot_copy(deployment)?;
     expect("no warning about the synchronized slot", 5, || {
         ensure(!warns_about_slot(deployment)?, "`check` has one")
     });
     deployment.conclude()?;
+
     switch(deployment)?;
     expect_slot_copy(deployment)?;
     deployment.conclude()
 }
 
+/// Kills the primary. The relays must report the outage, and resume on the promoted standby.
 pub fn kill(deployment: &mut Deployment<'_>) -> Result {
-    let (old, promotion) = watch_standby(deployment);
-    deployment.cluster.members[old].signal(Signal::KILL);
+    let (old_primary, promotion) = watch_standby(deployment);
+    deployment.cluster.members[old_primary].signal(Signal::KILL);
     expect("unready relays and an alert without a primary", 15, || {
         deployment.relays.iter().try_for_each(|relay| {
             relay.is_in(&["starting"])?;
             relay.fires("PgoutboxNoRelayActive")
         })
     });
+
     let promoted = wait_for_promotion(deployment, &promotion)?;
     measure(deployment, promoted, GOAL);
     deployment.expect_health();
-    deployment.cluster.members[old].start()?;
+    deployment.cluster.members[old_primary].start()?;
     conclude_failover(deployment)
 }
 
+/// Suspends the primary's processes, so that connections hang instead of closing.
 pub fn freeze(deployment: &mut Deployment<'_>) -> Result {
-    let (old, promotion) = watch_standby(deployment);
-    deployment.cluster.members[old].signal(Signal::STOP);
+    let (old_primary, promotion) = watch_standby(deployment);
+    deployment.cluster.members[old_primary].signal(Signal::STOP);
     let promoted = wait_for_promotion(deployment, &promotion)?;
     measure(deployment, promoted, GOAL_AFTER_FREEZE);
-    // A relay that hangs on the frozen server can still report `standby`, so it has to take over.
+
+    // A standby relay that hangs on the frozen server still reports `standby`. Only a takeover proves that it works.
     if let Some(active) = expect("a streaming and a standby relay", 60, || deployment.active()) {
         deployment.relays[active].kill();
         deployment.expect_delivery("by the standby relay while the old primary is frozen", 45);
         deployment.relays[active].start()?;
     }
-    deployment.cluster.members[old].signal(Signal::CONT);
+
+    deployment.cluster.members[old_primary].signal(Signal::CONT);
     conclude_failover(deployment)
 }
 
+/// Stops a primary that its standby lists in `synchronized_standby_slots`. After the promotion, delivery must wait
+/// with a critical alert, and the fix that `pgoutbox check` prints must resume it.
 pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
+    // The members are named n1 and n2, and each lists the other.
     for (member, peer) in deployment.cluster.members.iter_mut().zip(["n2", "n1"]) {
         member.configure(Some((STANDBY_SLOTS, peer)))?;
     }
     deployment.expect_delivery("while both members run", 30);
-    let (old, promotion) = watch_standby(deployment);
-    deployment.cluster.members[old].stop()?;
+
+    let (old_primary, promotion) = watch_standby(deployment);
+    deployment.cluster.members[old_primary].stop()?;
     let promoted = wait_for_promotion(deployment, &promotion)?;
     expect("a critical alert while delivery waits", 30, || {
         let alerts = deployment.relays.iter().map(|relay| relay.alerts("severity", "critical"));
@@ -87,15 +102,17 @@ pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
         let delivery = deployment.destination.deliveries.first_from(promoted.first_event);
         ensure(delivery.is_err(), "an event arrived")
     });
+
     let fix = Fix::find(&deployment.relays[0], STANDBY_SLOTS);
     match fix.and_then(|fix| fix.apply_to_own_file(deployment.cluster, STANDBY_SLOTS)) {
         Ok(()) => deployment.expect_delivery("after the printed fix", 45),
         Err(error) => fail(&error.to_string()),
     }
+
     for member in &mut deployment.cluster.members {
         member.configure(None)?;
     }
-    deployment.cluster.members[old].start()?;
+    deployment.cluster.members[old_primary].start()?;
     deployment.cluster.wait_for_standby()?;
     expect_slot_copy(deployment)?;
     deployment.conclude()
@@ -112,7 +129,7 @@ fn switch(deployment: &mut Deployment<'_>) -> Result {
     deployment.cluster.wait_for_standby()
 }
 
-/// Returns the index of the primary, and the promotion of its standby.
+/// Starts watching for the standby's promotion. Returns the index of the current primary, and the pending promotion.
 pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
     (deployment.cluster.primary, deployment.load.follow(deployment.cluster.standby().port))
 }
@@ -136,7 +153,8 @@ fn measure(deployment: &Deployment<'_>, promoted: Promoted, goal: f64) {
     }
 }
 
-/// Replication is asynchronous, so the database may have lost transactions whose events were delivered.
+/// Checks the cluster, the relays and the deliveries after an unplanned failover. Replication is asynchronous, so this
+/// tolerates delivered events whose rows the database has lost.
 fn conclude_failover(deployment: &mut Deployment<'_>) -> Result {
     deployment.cluster.wait_for_standby()?;
     expect_slot_copy(deployment)?;
@@ -144,7 +162,8 @@ fn conclude_failover(deployment: &mut Deployment<'_>) -> Result {
     deployment.compare().map(drop)
 }
 
-/// The relay must drop the old primary's stale slot. If it does not, the test does, so that later phases can run.
+/// Expects the slot to be synchronized to the old primary, which is now the standby. For that, the relay must drop the
+/// stale slot there. If it does not, the test records a failure and drops it, so that later scenarios can run.
 pub fn expect_slot_copy(deployment: &Deployment<'_>) -> Result {
     let cluster = &*deployment.cluster;
     if expect("a synchronized slot on the old primary", 45, || cluster.has_slot_copy()).is_none() {
@@ -155,6 +174,7 @@ pub fn expect_slot_copy(deployment: &Deployment<'_>) -> Result {
     until("a synchronized slot", 90, || cluster.has_slot_copy())
 }
 
+/// Returns whether `pgoutbox check` reports a problem with the synchronization of the relay's slot, `orders`.
 fn warns_about_slot(deployment: &Deployment<'_>) -> Result<bool> {
     let text =
         |problem: &serde_json::Value| format!("{} {}", problem["subject"], problem["message"]);

@@ -1,4 +1,6 @@
-//! Provokes each problem for which `check` prints a Patroni fix, applies the fix, and expects the problem to go.
+//! Causes each problem for which `pgoutbox check` prints a Patroni fix, applies the fix, and expects it to work.
+//!
+//! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
 
 use std::path::Path;
 
@@ -18,6 +20,7 @@ pub fn run(binary: &Path) -> Result {
     without_failover_slots(binary)
 }
 
+/// Tests the fixes on the newest PostgreSQL version, which synchronizes slots itself.
 fn with_failover_slots(binary: &Path) -> Result {
     let cluster = Patroni::start(&newest_postgres()?, &json!({"wal_level": "logical"}))?;
     let config = json!({"monitor": {"wal_volume_size": "20GiB"}});
@@ -26,7 +29,7 @@ fn with_failover_slots(binary: &Path) -> Result {
     relay.start()?;
     let _load = Load::start(cluster.primary().port);
     let apply = |fix: Fix| fix.apply(&cluster);
-    let provoke = |name: &str, value: &str| {
+    let set_parameter = |name: &str, value: &str| {
         cluster.shell(&format!("patronictl edit-config shop --pg '{name}={value}'"))?;
         cluster.primary().wait_for_setting(name, value)
     };
@@ -34,25 +37,28 @@ fn with_failover_slots(binary: &Path) -> Result {
     cure(&relay, "sync_replication_slots", apply);
     expect("a synchronized slot", 60, || cluster.has_slot_copy());
     cure(&relay, "is unlimited", apply);
-    // The previous fix has set 100GB.
+    // The previous fix has set `max_slot_wal_keep_size` to 100GB, which exceeds the volume.
     cure(&relay, "but the volume size is", apply);
-    provoke("max_slot_wal_keep_size", "1MB")?;
+
+    set_parameter("max_slot_wal_keep_size", "1MB")?;
     cure(&relay, "one-hour relay outage", apply);
     if cluster.sql("SELECT current_setting('server_version_num')::int >= 180000")? == "t" {
-        provoke("idle_replication_slot_timeout", "1d")?;
+        set_parameter("idle_replication_slot_timeout", "1d")?;
         cure(&relay, "`idle_replication_slot_timeout`", apply);
     }
+
     cluster.sql("ALTER ROLE relay NOREPLICATION")?;
     cure(&relay, "ALTER ROLE", apply);
-    provoke("synchronous_standby_names", "1 (*)")?;
-    // Only the operator knows the names that this fix leaves open.
+
+    set_parameter("synchronous_standby_names", "1 (*)")?;
+    // This fix has an ellipsis in place of the standby's name, which the operator must fill in.
     cure(&relay, "`synchronous_standby_names`", |fix| apply(Fix(fix.0.replace('…', "n2"))));
     let setting = "synchronized_standby_slots";
     cure(&relay, setting, |fix| fix.apply_to_own_file(&cluster, setting));
     Ok(())
 }
 
-/// The oldest version needs `wal_level: logical`, and Patroni copies its slots.
+/// Tests the fixes on the oldest supported version, which needs `wal_level: logical`, and where Patroni copies the slots.
 fn without_failover_slots(binary: &Path) -> Result {
     let cluster = Patroni::start(&variable("POSTGRES_OLDEST_BIN")?, &json!({}))?;
     let mut relay = Relay::new("relay-fixes-oldest".to_owned(), binary, &cluster, json!({}))?;
@@ -61,13 +67,14 @@ fn without_failover_slots(binary: &Path) -> Result {
         if fix.0.contains("patronictl restart") {
             return Ok(());
         }
-        // "Then restart the server".
+        // The fix only says "Then restart the server", without a command.
         until("a pending restart", 30, || {
             let pending = "SELECT pending_restart FROM pg_settings WHERE name = 'wal_level'";
             ensure(cluster.sql(pending)? == "t", "there is none")
         })?;
         cluster.shell("patronictl restart shop --force").map(drop)
     });
+
     until("`init` to succeed", 30, || relay.init(&cluster))?;
     relay.start()?;
     let _load = Load::start(cluster.primary().port);
@@ -75,19 +82,22 @@ fn without_failover_slots(binary: &Path) -> Result {
     Ok(())
 }
 
-/// Applies the fix of the problem that contains `text`.
+/// Expects a finding that contains `text`, passes its fix to `apply`, and expects the finding to disappear.
 fn cure(relay: &Relay, text: &str, apply: impl FnOnce(Fix) -> Result) {
     let Some(fix) = expect(&format!("a finding with \"{text}\""), 15, || Fix::find(relay, text))
     else {
         return;
     };
     if let Err(error) = apply(fix) {
-        return fail(&format!("the fix for \"{text}\" cannot be applied: {error}"));
+        fail(&format!("the fix for \"{text}\" cannot be applied: {error}"));
+        return;
     }
+
     let is_gone = || {
         let problems = relay.problems()?;
-        let left = problems.iter().map(ToString::to_string).find(|problem| problem.contains(text));
-        ensure(left.is_none(), left.unwrap_or_default())
+        let remaining =
+            problems.iter().map(ToString::to_string).find(|problem| problem.contains(text));
+        ensure(remaining.is_none(), remaining.unwrap_or_default())
     };
     if expect(&format!("the fix for \"{text}\" to work"), 45, is_gone).is_some() {
         note(&format!("the fix for \"{text}\" works"));
