@@ -1,5 +1,7 @@
-//! A history is a configuration and a list of actions. An action that does not apply does nothing, so any subsequence
-//! of a history is a history too.
+//! Defines the input of the core's simulation: a *history*, which is a configuration and a list of actions.
+//!
+//! Histories are generated from a seed, or scripted in a test. Items marked "Never generated" occur only in scripts.
+//! An action that does not apply does nothing, so a failing history can be shrunk by removing any of its actions.
 
 use std::fmt;
 
@@ -19,30 +21,39 @@ impl fmt::Display for History {
 /// A deviation from the default configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Setting {
+    /// Sets the routes' policy `refused`, which decides what happens to a rejected event, to this value.
     Refused(&'static str),
+    /// The routes send rejected events to a dead-letter topic.
     DeadLetterTopic,
     /// The route of this topic has `refused: halt`, whatever the policy of the others. Never generated.
     HaltingRoute(Topic),
+    /// Sets `parking.max_attempts` to 2.
     AttemptLimit,
+    /// Sets the policy `on_unmatched`, for events without a route, to this value.
     OnUnmatched(&'static str),
+    /// The window holds 4 events instead of 64.
     SmallWindow,
+    /// Sets `parking.max_events` to 3.
     SmallStore,
-    /// Sets `parking.max_events` to 2,000, which is several pages of a key. Never generated.
+    /// Sets `parking.max_events` to 2,000, so that a key's parked events can take several loads. Never generated.
     MediumStore,
+    /// Sets `max_rate` to 20 events per second.
     RateLimit,
-    /// A faulty Kafka client, which reports events as withdrawn and sends them anyway. Never generated.
+    /// The Kafka client is faulty: it reports events as purged from its queue, and sends them anyway. Never generated.
     LeakyClient,
     /// The resender does not wait for the table's backlog, which lets a short history mix live and resent events.
     /// Never generated.
     ResendDuringBacklog,
+    /// The store keeps receipts.
     Receipts,
-    /// A webhook takes RabbitMQ's place. It has request slots, ambiguous failures, and deduplicates resent events.
+    /// A webhook takes RabbitMQ's place. It has a limit on concurrent requests, can fail with an unknown outcome, and
+    /// deduplicates resent events.
     Webhook,
     /// The JSON Schema is in a registry. Each process starts with its first version.
     Registry,
     /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose last record is two hours old.
     KafkaBatches,
-    /// That broker forgets a producer after this many minutes instead. Never generated.
+    /// With [`Setting::KafkaBatches`], the broker forgets a producer after this many minutes instead. Never generated.
     ProducerExpiryMinutes(u32),
 }
 
@@ -60,7 +71,7 @@ pub enum Degradation {
     Hangs,
     Slow,
     Throttles,
-    /// It fails for the keys from this one up.
+    /// The destination fails the events of this key and of all higher keys.
     FailsKeys(Key),
 }
 
@@ -77,21 +88,24 @@ pub const TOPICS: usize = 4;
 impl Broker {
     pub const ALL: [Self; 2] = [Self::Kafka, Self::RabbitMq];
 
+    /// Returns the broker to which the topic is routed initially.
     pub fn of(topic: Topic) -> Self {
         Self::ALL[topic / 2]
     }
 }
 
+/// An event's aggregate ID, from 0 to 3, or [`NO_KEY`].
 pub type Key = u8;
 /// Stands for a NULL aggregate ID.
 pub const NO_KEY: Key = 4;
 
+/// How the router and the brokers treat an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Valid,
     /// The broker rejects it, until [`Action::AcceptPoison`].
     Poison,
-    /// The same, but the client rejects it without sending it.
+    /// The sink's client rejects it without sending it, until [`Action::AcceptPoison`].
     Unsendable,
     /// The router rejects it. An even ID is above `max_event_size`, and an odd one violates the JSON Schema.
     Oversized,
@@ -103,7 +117,10 @@ pub enum Kind {
     Filtered,
 }
 
-/// A `usize` without further explanation selects among the candidates, modulo their number.
+/// One step of a history.
+///
+/// A `usize` without further explanation is an index, modulo their number, into the items to which the action can
+/// apply, such as the messages in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Adds an event to the application's open transaction.
@@ -115,7 +132,7 @@ pub enum Action {
     SavePosition,
     /// Advances the clock by this many milliseconds.
     Wait(u64),
-    /// `RunSource`, `RunSink` for both sinks, and `RunStore`.
+    /// Performs `RunSource`, `RunSink` for both sinks, and `RunStore`.
     Run,
     /// Commits, and reads as much as the core accepts.
     RunSource,
@@ -126,6 +143,7 @@ pub enum Action {
 
     /// A message in flight reaches the broker, which stores or rejects it.
     Write(Broker, usize),
+    /// The broker acknowledges a message that it has stored.
     Ack(Broker, usize),
     /// Writes everything in flight, but acknowledges and reports only one message.
     AckOnly(Broker, usize),
@@ -142,22 +160,24 @@ pub enum Action {
     ResetConnection(Broker),
     BrokerDown(Broker),
     BrokerUp(Broker),
+    /// The broker denies access to the topic.
     Deny(Topic),
     /// The topic loses its replicas, or the queue its quorum.
     Unavailable(Topic),
     Degrade(Topic, Degradation),
-    /// If the relay is idle: degrades the topic under load, and checks that other events stay timely.
+    /// Degrades the topic under load, and checks that the events of other topics stay timely. It needs an idle relay.
     Isolate(Topic, Degradation),
     /// Ends `Deny`, `Unavailable` and `Degrade`.
     Allow(Topic),
     /// If the relay is idle: all topics of this broker become unavailable, the other broker goes down, and this many
     /// events are committed. The relay must report `blocked` and park nothing.
     Outage(Broker, u8),
-    /// The same, with this broker up or down, and then more WAL than the budget. The position must pass every event.
+    /// Begins like `Outage`, with this broker also down if the flag is set, and then writes more WAL than the budget.
+    /// The confirmed position must pass every event.
     LongOutage(Broker, u8, bool),
     /// Other tables write this many bytes of WAL.
     OtherWal(u64),
-    /// The position must have passed every event. Never generated.
+    /// The confirmed position must have passed every event. Never generated.
     ExpectConfirmed,
     /// The sink must have this many unacknowledged messages. Never generated.
     ExpectInFlight(Broker, usize),
@@ -165,6 +185,7 @@ pub enum Action {
     ExpectSteadyCatchUp,
     /// The store must have exactly this many rows. Never generated.
     ExpectStored(usize),
+    /// Sets whether events of the kinds `Poison` and `Unsendable` are accepted.
     AcceptPoison(bool),
     AddPartition,
     /// Starts a refresh of the schema if one is due, or else answers the pending one.
@@ -177,13 +198,18 @@ pub enum Action {
     /// The store finds that all writes so far are durable, and queues that answer. This needs the standby.
     ReportDurable,
 
+    /// An operator makes the relay reread the store's content.
     Refresh,
+    /// An operator retries all parked events.
     RetryAll,
+    /// An operator retries one rejected or stored event.
     Retry(usize),
+    /// An operator skips one rejected or stored event.
     Skip(usize),
     /// Skips the events that only an operator can resolve.
     SkipUndeliverable,
-    /// Requests a resend, or lets the open one take some steps.
+    /// Requests a resend of this key if it is even, or of all keys if it is odd. If a resend is already running, it
+    /// advances that one instead, by more steps for a higher key.
     Resend(Key),
     CancelResend,
     FailResendQuery,
@@ -193,7 +219,9 @@ pub enum Action {
     LoseStandby,
     RestoreStandby,
 
+    /// The source reports that its stream has ended.
     LoseSource,
+    /// The relay is told to disconnect from its source.
     Disconnect,
     Stop,
     Crash,
@@ -208,7 +236,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Whether it can keep a resend from completing a key. A wait can, because a request may time out.
+    /// Returns whether the action can keep a resend from completing a key. `Wait` can, because a request may time out.
     pub fn is_fault(self) -> bool {
         !matches!(
             self,
@@ -237,11 +265,14 @@ impl Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {
     RenameSinks,
+    /// Routes the topic to the other broker.
     MoveRoute(Topic),
     RemoveRoute(Topic),
+    /// Removes the aggregate type from the ordering key.
     ChangeKey,
 }
 
+/// The outcome of a store job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
     Complete,
@@ -249,7 +280,7 @@ pub enum Execution {
     Failed,
     /// Commits, but the connection is lost before the result arrives.
     Uncertain,
-    /// A load has room for one event; a write does not find the rows of oversized events.
+    /// A load returns only one event, and a write fails to park oversized events because their outbox rows are missing.
     Partial,
     /// A write omits its first event, as if another event's row had its place. Never generated.
     OmitsFirst,

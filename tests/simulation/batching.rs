@@ -1,13 +1,21 @@
-//! When the core hands events to a sink. Commit times are near zero, so events that arrive after 250 ms are a backlog.
+//! Tests adaptive batching, which decides when the core hands events to a sink, with scripted simulations.
+//!
+//! `replay` takes settings and actions. `Insert` takes a key, a topic and a kind, and `Wait` takes milliseconds.
+//! `RunSource` lets the core read, `RunSink` acknowledges what is in flight, and `Run` does both.
+//!
+//! All simulated commit times are near zero, and an event that is read over 250 ms after its commit counts as a backlog.
+//! An initial `Wait(1000)` therefore turns all events into a backlog, whereas they are *live* without it.
 
 use crate::actions::Action::{self, ExpectInFlight, Insert, Run, RunSink, RunSource, Stop, Wait};
 use crate::actions::Broker::{self, Kafka, RabbitMq};
 use crate::actions::Kind::Valid;
 use crate::regressions::replay;
 
-/// Delivers one event, which must not wait, and reads another after `pause_ms`.
+/// Returns actions that deliver one event, which must be sent immediately, and read another after `pause_ms`.
 fn second_event(broker: Broker, pause_ms: u64) -> Vec<Action> {
-    let insert = Insert(0, broker as usize * 2, Valid);
+    // Each broker has two topics, and this is its first.
+    let topic = broker as usize * 2;
+    let insert = Insert(0, topic, Valid);
     // The first use of a topic waits for its metadata.
     let warm_up = [insert, Run, Run, Wait(100)];
     let first = [insert, RunSource, ExpectInFlight(broker, 1), RunSink(broker)];
@@ -21,14 +29,15 @@ fn a_live_event_within_the_request_budget_is_sent_immediately() {
 
 #[test]
 fn a_backlog_is_sent_by_the_timer_within_max_delay() {
-    let held = vec![ExpectInFlight(Kafka, 0), Wait(35), ExpectInFlight(Kafka, 1)];
-    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 10), held].concat());
+    // The event waits for its batch to fill, but must be sent within 35 ms.
+    let lingers_then_sent = vec![ExpectInFlight(Kafka, 0), Wait(35), ExpectInFlight(Kafka, 1)];
+    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 10), lingers_then_sent].concat());
 }
 
 #[test]
 fn a_stop_sends_what_is_held() {
-    let held = vec![ExpectInFlight(Kafka, 0), Stop, ExpectInFlight(Kafka, 1)];
-    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 0), held].concat());
+    let lingers_then_sent = vec![ExpectInFlight(Kafka, 0), Stop, ExpectInFlight(Kafka, 1)];
+    replay(&[], &[vec![Wait(1000)], second_event(Kafka, 0), lingers_then_sent].concat());
 }
 
 #[test]

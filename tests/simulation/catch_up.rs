@@ -1,4 +1,11 @@
-//! Histories in which the relay delivers many parked events after their destination has recovered.
+//! Tests the *catch-up*, in which the relay delivers many parked events after their destination has recovered.
+//!
+//! `replay` simulates a list of settings and a list of actions:
+//!
+//! - `Insert` takes a key, a topic and a kind. Topic 0 is a healthy Kafka topic, and 2 and 3 are RabbitMQ exchanges.
+//! - `RunSource`, `RunSink` and `RunStore` let one component do its pending work, and `Run` lets all of them.
+//! - `Wait` takes milliseconds. Rejected events are parked within 11 s, and retried within 60 s.
+//! - `ExpectSteadyCatchUp` delivers everything, and checks that each key and the confirmed position keep advancing.
 
 use crate::actions::Action::{
     self, Allow, Commit, Deny, ExpectInFlight, ExpectSteadyCatchUp, ExpectStored, Insert,
@@ -13,7 +20,7 @@ use crate::world;
 
 /// A RabbitMQ exchange, for which each key has one event in flight at a time.
 const EXCHANGE: usize = 2;
-/// The events of one transaction. They fit into the simulation's window.
+/// The number of events in one transaction. They fit into the simulation's window.
 const TRANSACTION_EVENTS: usize = 30;
 
 /// Commits events of one key for the denied exchange, and waits until they are parked.
@@ -24,7 +31,7 @@ fn park_transaction(key: Key) -> Vec<Action> {
     actions
 }
 
-/// With the simulation's small window, a destination has room for 1,000 loaded events, and the second key could take most of it.
+/// The relay loads up to 1,000 parked events per destination here, and the 600 events of key 1 could take most of that room.
 #[test]
 fn a_key_with_many_parked_events_does_not_keep_the_others_waiting() {
     let mut actions = vec![Deny(EXCHANGE)];
@@ -36,6 +43,7 @@ fn a_key_with_many_parked_events_does_not_keep_the_others_waiting() {
     for _ in 0..10 {
         actions.extend([RunStore, RunSink(RabbitMq)]);
     }
+    // Each of the three keys has an event in flight.
     actions.extend([ExpectInFlight(RabbitMq, 3), ExpectSteadyCatchUp]);
     replay(&[], &actions);
 }
@@ -53,7 +61,8 @@ fn loaded_events_that_exceed_the_window_do_not_pause_live_events() {
     replay(&[], &actions);
 }
 
-/// Parks `transactions` of two keys, and begins their catch-up with 300 further events of the second key in the WAL.
+/// Parks this many transactions of two keys, and begins their catch-up. Then 300 new events of the second key arrive,
+/// which can only be parked behind the others.
 fn begin_catch_up_before_a_backlog(transactions: usize) -> Vec<Action> {
     let mut actions = vec![Deny(EXCHANGE)];
     actions.extend(park_transaction(0));
@@ -69,6 +78,7 @@ fn begin_catch_up_before_a_backlog(transactions: usize) -> Vec<Action> {
 #[test]
 fn a_catch_up_fills_the_store_only_to_half() {
     let mut actions = begin_catch_up_before_a_backlog(30);
+    // `MediumStore` holds 2,000 events. To the 900 that were parked, the relay adds new ones only up to half of that.
     actions.push(ExpectStored(1000));
     replay(&[Setting::MediumStore], &actions);
 }
@@ -76,12 +86,14 @@ fn a_catch_up_fills_the_store_only_to_half() {
 #[test]
 fn a_catch_up_shrinks_a_store_that_is_over_half_full() {
     let mut actions = begin_catch_up_before_a_backlog(35);
-    // After the first retry, 17 delivered rows are removed together, and half of them are replaced.
+    // The store begins with 1,050 of 2,000 events. After the first retry, 17 delivered rows are removed together, and
+    // new events replace only half of them.
     actions.push(ExpectStored(35 * TRANSACTION_EVENTS - 17 / 2));
     replay(&[Setting::MediumStore], &actions);
 }
 
-/// Parks one event, and then commits a backlog that is many windows long. The event's removal follows that backlog in the WAL.
+/// Parks one event, and then commits a backlog that is many windows long. The deletion of the parked row will follow that
+/// backlog in the WAL, and the position can advance only once that deletion is known to be durable.
 fn one_parked_event_before_a_backlog() -> Vec<Action> {
     let mut actions = vec![Deny(EXCHANGE), Insert(0, EXCHANGE, Valid), Insert(0, 0, Valid)];
     actions.extend([Run, Wait(11_000), Run, Run]);
@@ -103,6 +115,7 @@ fn the_position_advances_through_a_backlog_behind_parked_events() {
 #[test]
 fn without_the_standby_the_position_waits_until_the_stream_has_passed_the_removal() {
     let mut actions = one_parked_event_before_a_backlog();
+    // Without the standby, the store cannot report the deletion as durable, so the expectation must fail.
     actions.extend([LoseStandby, ExpectSteadyCatchUp]);
     let violation = world::run(&History { settings: Vec::new(), actions }).err().unwrap();
     assert_eq!(violation.check, Check::Standstill, "{violation}");

@@ -1,4 +1,10 @@
-//! The guarantees of `docs/internals/guarantees.md`, judged by what the source, store and brokers saw.
+//! Checks the numbered guarantees of `docs/internals/guarantees.md` during the core's simulation.
+//!
+//! The `observe_` methods record what the simulated source, store and brokers have seen, as [`EventFacts`]. The `check_`
+//! methods judge the relay by those facts, and return a [`Violation`] if it has broken a guarantee.
+//!
+//! An event's ID is its index in commit order. A message without a topic went to the dead-letter topic. A relay is
+//! *superseded* once another process has taken over. `coverage` only counts which situations the simulation has reached.
 
 use std::fmt;
 use std::ops::Range;
@@ -15,31 +21,48 @@ use crate::source::{MAX_BATCH, Stream};
 use crate::store::{Log as _, receipt_key};
 use crate::world::World;
 
+/// The kinds of violation, for this simulation and for that of PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
+    /// A position was confirmed too early, moved backwards, or never came from the source.
     Confirmation,
+    /// A parked event was confirmed before its row was durable.
     Durability,
+    /// The stored progress is wrong, for example because an unsettled row counts as processed.
     Published,
-    /// An unsent row counts as published, and precedes the receipt horizon.
+    /// An unsettled row counts as processed and needs no receipt, so retention may delete it.
     Deleted,
+    /// A receipt is missing or false.
     Receipt,
+    /// An event was lost, altered or invented, or a scripted expectation was not met.
     Delivery,
+    /// An event overtook an earlier one of its key.
     Order,
+    /// A key's last record is not its newest event.
     LastRecord,
     /// A resend lists a key or a table as incomplete without a reason.
     Incomplete,
+    /// A dead letter was sent to its original destination.
     DeadLetter,
+    /// An event was repeated without a reason.
     Duplicate,
+    /// A skipped event was delivered, and the operator was not warned of that.
     Skip,
+    /// Resent events arrived out of order.
     Resend,
+    /// The core exceeded a limit on its events, buffers or pending jobs.
     Memory,
+    /// The relay behaved wrongly while no destination accepted events.
     Outage,
+    /// Undeliverable events held back the confirmed position.
     Isolation,
+    /// A degraded destination delayed other events, or got too many requests.
     Timeliness,
     /// A key gets no delivery for a long time, although its destination accepts events.
     Starvation,
     /// The confirmed position stands still, although events are being delivered.
     Standstill,
+    /// The relay did not finish its work after all faults had ended.
     Drain,
     Panic,
 }
@@ -58,6 +81,7 @@ impl fmt::Display for Violation {
 
 pub type Checked<T = ()> = Result<T, Violation>;
 
+/// Returns a [`Violation`] of the given [`Check`], with a formatted message, unless the condition holds.
 macro_rules! ensure {
     ($check:ident, $holds:expr, $($detail:tt)*) => {
         let holds: bool = $holds;
@@ -71,7 +95,7 @@ pub(crate) use ensure;
 /// What has happened to one event.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Facts {
-    /// Its own topic has it. A resend does not count.
+    /// A broker has stored the event in its own topic. A resend or a dead letter does not count.
     pub is_written: bool,
     /// Its key may continue without it.
     pub is_abandoned: bool,
@@ -80,7 +104,7 @@ pub struct Facts {
     pub was_rejected: bool,
     /// Its route has discarded it during a resend, so it does not count as the newest of its key.
     pub is_discarded: bool,
-    /// The outcome of an attempt was lost, or a skip has warned of one.
+    /// A duplicate is allowed, because the outcome of an attempt was lost, or a skip warned that it may have been delivered.
     pub may_repeat: bool,
     /// An operator has skipped it, and was not warned that a broker may have it.
     pub is_retracted: bool,
@@ -99,17 +123,20 @@ impl Facts {
 }
 
 impl World<'_> {
+    /// Commits the application's open transaction, and creates the facts of its events.
     pub fn commit(&mut self) {
         self.wal.commit();
         let first = self.facts.len();
         for event in &self.wal.events[first..] {
-            let (is_abandoned, is_disposed) = match event.kind {
+            let is_abandoned = match event.kind {
                 Kind::Valid | Kind::Evolved | Kind::Poison | Kind::Unsendable | Kind::Unmatched => {
-                    (false, false)
+                    false
                 }
-                Kind::Oversized => (self.abandons_poison(), self.has(Setting::Refused("drop"))),
-                Kind::Filtered => (true, true),
+                Kind::Oversized => self.abandons_poison(),
+                Kind::Filtered => true,
             };
+            let is_disposed = event.kind == Kind::Filtered
+                || (event.kind == Kind::Oversized && self.has(Setting::Refused("drop")));
             let was_rejected = event.kind == Kind::Oversized;
             self.facts.push(Facts { is_abandoned, is_disposed, was_rejected, ..Facts::default() });
         }
@@ -122,12 +149,15 @@ impl World<'_> {
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts).skip(first) {
             if self.routing.is_unmatched(event) {
                 facts.was_rejected = true;
-                facts.is_abandoned |= drops;
-                facts.is_disposed |= drops;
+                if drops {
+                    facts.is_abandoned = true;
+                    facts.is_disposed = true;
+                }
             }
         }
     }
 
+    /// Returns whether the configuration lets a key continue without its poison event.
     fn abandons_poison(&self) -> bool {
         [
             Setting::Refused("drop"),
@@ -139,12 +169,16 @@ impl World<'_> {
         .any(|it| self.has(it))
     }
 
+    /// Records what a simulated sink has done, and checks each message that a broker has stored.
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {
         self.observe_resend_failure(&observation);
         match observation {
             Observation::Reached(situation) => self.coverage.mark(situation),
             Observation::Abandoned(id) => {
-                self.facts.get_mut(id).into_iter().for_each(|facts| facts.may_repeat = true);
+                // The relay will never learn the outcome of this attempt.
+                if let Some(facts) = self.facts.get_mut(id) {
+                    facts.may_repeat = true;
+                }
             }
             Observation::RejectedAsPoison(message) => {
                 self.trace(("rejected", message.event));
@@ -153,17 +187,20 @@ impl World<'_> {
                 let discards = drops
                     || self.has(Setting::Refused("dead_letter"))
                     || self.has(Setting::DeadLetterTopic);
-                self.facts
-                    .get_mut(message.event)
-                    .into_iter()
-                    .for_each(|it| it.is_discarded |= discards);
-                if let Some(facts) =
-                    self.facts.get_mut(message.event).filter(|_| !message.is_resent)
-                {
-                    facts.was_rejected = true;
-                    facts.is_abandoned |= abandons;
-                    facts.is_disposed |= drops;
-                    self.coverage.mark_if(Reached::Discarded, drops);
+                if let Some(facts) = self.facts.get_mut(message.event) {
+                    if discards {
+                        facts.is_discarded = true;
+                    }
+                    if !message.is_resent {
+                        facts.was_rejected = true;
+                        if abandons {
+                            facts.is_abandoned = true;
+                        }
+                        if drops {
+                            facts.is_disposed = true;
+                        }
+                        self.coverage.mark_if(Reached::Discarded, drops);
+                    }
                 }
             }
             Observation::Written(message) => {
@@ -187,10 +224,12 @@ impl World<'_> {
             }
         }
         self.observe_store();
+
+        // For coverage, look for a key that has parked events both with and without a route.
         let parked =
             || self.store.rows.values().filter(|row| row.fate == Fate::Parked && row.key.is_some());
         let is_mixed = parked().any(|row| {
-            row.sink.is_none() && parked().any(|it| it.sink.is_some() && it.key == row.key)
+            row.sink.is_none() && parked().any(|other| other.sink.is_some() && other.key == row.key)
         });
         self.coverage.mark_if(Reached::UnroutedAndRouted, is_mixed);
         self.coverage.mark_if(
@@ -199,16 +238,23 @@ impl World<'_> {
         );
     }
 
+    /// Updates each event's facts from its row in the store.
     pub fn observe_store(&mut self) {
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
             let fate = self.store.rows.get(&event.place).map(|row| row.fate);
-            facts.is_retracted &= fate == Some(Fate::Skipped);
+            if fate != Some(Fate::Skipped) {
+                facts.is_retracted = false;
+            }
+            // The row of a halted event is only a copy for the operator to inspect, and does not settle it.
             let is_stored = fate.is_some_and(|fate| fate != Fate::Halted);
             if is_stored {
                 facts.was_stored = true;
+                facts.stored_at.get_or_insert(barrier);
+            } else {
+                facts.stored_at = None;
             }
-            facts.stored_at = is_stored.then_some(facts.stored_at.unwrap_or(barrier));
+
             self.coverage.mark(match fate {
                 None => continue,
                 Some(Fate::Parked) if event.kind == Kind::Unmatched => Reached::ParkedUnroutable,
@@ -220,7 +266,7 @@ impl World<'_> {
         }
     }
 
-    /// Guarantees 4, 6 and 7.
+    /// Checks that a message that a broker has stored is committed, unaltered, in order and allowed (guarantees 4 to 7).
     fn check_message(&mut self, message: &Message) -> Checked {
         let id = message.event;
         ensure!(Delivery, id < self.facts.len(), "an event was delivered that was never committed");
@@ -231,6 +277,7 @@ impl World<'_> {
             && (message.is_resent
                 || message.timestamp == Some(event.transaction.commit_time_micros));
         ensure!(Delivery, is_intact, "event {id} was altered: {message:?}");
+
         if message.topic.is_none() {
             ensure!(
                 Delivery,
@@ -243,6 +290,7 @@ impl World<'_> {
             self.check_backlog(message)?;
         } else {
             if message.follows_eviction {
+                // Kafka has unexpectedly lost the producer's sequence numbers, which excuses a reordering.
                 self.coverage.exempt(Exemption::ProducerEvicted, 1);
             } else {
                 self.check_order(message)?;
@@ -261,15 +309,15 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A skipped event does not arrive, and within a session an event is repeated only for a reason.
+    /// Checks that the event was not skipped or dead-lettered, and that this session repeats it only for a reason.
     fn check_wanted(&self, id: usize) -> Checked {
         let facts = self.facts[id];
         ensure!(Skip, !facts.is_retracted, "event {id} arrived after it was skipped");
-        let is_letter =
+        let is_dead_letter =
             self.store.rows.get(&self.wal.events[id].place).is_some_and(|it| it.letter().is_some());
         ensure!(
             DeadLetter,
-            !is_letter || facts.may_repeat,
+            !is_dead_letter || facts.may_repeat,
             "dead letter {id} returned to its route"
         );
         ensure!(
@@ -280,7 +328,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// When the relay has answered a request that skipped these stored events. The clients still have `in_flight`.
+    /// Checks the relay's reply to a request that skipped the events `ids`. The reply warns that `in_doubt` of them may have
+    /// been delivered, which must cover those that were. `in_flight` lists the events that the sinks' clients still have.
     pub fn check_skip(&mut self, ids: &[usize], in_flight: &[usize], in_doubt: u64) -> Checked {
         self.coverage.mark_if(Reached::SkippedInDoubt, in_doubt > 0);
         let written: Vec<_> =
@@ -293,7 +342,9 @@ impl World<'_> {
         for id in ids {
             // The operator was warned of such an event, and may still retry it.
             let is_doubtful = in_doubt > 0 && (written.contains(id) || in_flight.contains(id));
-            self.facts[*id].may_repeat |= is_doubtful;
+            if is_doubtful {
+                self.facts[*id].may_repeat = true;
+            }
             self.facts[*id].is_retracted = in_doubt == 0 || !self.facts[*id].may_repeat;
         }
         Ok(())
@@ -304,7 +355,8 @@ impl World<'_> {
         messages.iter().any(|it| it.event == id && it.topic.is_some() && !it.is_resent)
     }
 
-    /// Guarantee 5: per topic in Kafka, and across exchanges in RabbitMQ. An abandoned event may be retried out of order.
+    /// Checks that the message has overtaken no earlier event of its key (guarantee 5). Order holds per topic in Kafka, and
+    /// across exchanges in RabbitMQ. An abandoned event may be retried out of order.
     fn check_order(&self, message: &Message) -> Checked {
         let id = message.event;
         let event = &self.wal.events[id];
@@ -315,17 +367,17 @@ impl World<'_> {
             self.wal.events.iter().zip(&self.facts).enumerate().take(id)
         {
             if other.key == event.key && !facts.is_written && !facts.is_abandoned {
-                let is_ordered = other.topic == event.topic
+                let is_rabbitmq = |topic| self.routing.broker(topic) == Some(Broker::RabbitMq);
+                let must_keep_order = other.topic == event.topic
                     || self.routing.is_unmatched(other)
-                    || [other.topic, event.topic].map(|it| self.routing.broker(it))
-                        == [Some(Broker::RabbitMq); 2];
-                ensure!(Order, !is_ordered, "event {id} overtook event {earlier}");
+                    || (is_rabbitmq(other.topic) && is_rabbitmq(event.topic));
+                ensure!(Order, !must_keep_order, "event {id} overtook event {earlier}");
             }
         }
         Ok(())
     }
 
-    /// A resent event does not arrive before an earlier one of its key that the relay has yet to process.
+    /// Checks that a resent event does not arrive before an earlier one of its key that the relay has yet to process.
     fn check_backlog(&self, message: &Message) -> Checked {
         let id = message.event;
         if message.key == NO_KEY
@@ -348,7 +400,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Guarantee 5 for a duplicate, which can be a first occurrence in its partition.
+    /// Checks the order of a duplicate (guarantee 5). After partitions were added, it can be new to its partition, and must
+    /// then not follow a later event of its key there.
     fn check_new_partition(&self, message: &Message) -> Checked {
         let id = message.event;
         let event = &self.wal.events[id];
@@ -358,11 +411,13 @@ impl World<'_> {
         let is_partitioned = self.conditions.partitions > 1
             && self.routing.broker(event.topic) == Some(Broker::Kafka);
         if self.facts[id].is_written && is_partitioned {
-            let ids = || {
+            let ids_in_partition = || {
                 self.messages
                     .iter()
-                    .filter(|it| it.lane == message.lane && it.topic.is_some() && !it.is_resent)
-                    .map(|it| it.event)
+                    .filter(|stored| {
+                        stored.lane == message.lane && stored.topic.is_some() && !stored.is_resent
+                    })
+                    .map(|stored| stored.event)
             };
             let is_newer = |other: usize| {
                 other > id
@@ -371,17 +426,18 @@ impl World<'_> {
             };
             ensure!(
                 Order,
-                ids().any(|other| other == id) || !ids().any(is_newer),
+                ids_in_partition().any(|other| other == id) || !ids_in_partition().any(is_newer),
                 "event {id} reached a new partition after a later event"
             );
         }
         Ok(())
     }
 
-    /// Guarantees 1 and 3, when a session's confirmed position changes.
+    /// Checks that the confirmed position advances only past events that are settled durably (guarantees 1 and 3).
     pub fn check_confirmation(&mut self, stream: &Stream, from: Position, to: Position) -> Checked {
         ensure!(Confirmation, to > from, "the position moved back from {from} to {to}");
         ensure!(Confirmation, stream.positions.contains(&to), "the source never sent {to}");
+
         let end = self.wal.events_before(to);
         for (id, facts) in self.facts.iter().enumerate().take(end).skip(self.confirmed_events) {
             ensure!(
@@ -390,20 +446,22 @@ impl World<'_> {
                 "event {id} was confirmed before it was settled"
             );
             let durable = stream.received().max(stream.reported_durable);
-            let is_durable =
-                facts.is_written || facts.is_disposed || facts.stored_at <= Some(durable);
+            let is_durable = facts.is_written
+                || facts.is_disposed
+                || facts.stored_at.is_none_or(|stored_at| stored_at <= durable);
             ensure!(
                 Durability,
                 is_durable,
                 "event {id} was confirmed before its row was known to be durable"
             );
         }
+
         (self.confirmed_events..end).try_for_each(|id| self.check_accounted(id))?;
         self.confirmed_events = self.confirmed_events.max(end);
         Ok(())
     }
 
-    /// Guarantee 16, for a confirmed event.
+    /// Checks that a confirmed event has a receipt or a parked row, if receipts are enabled (guarantee 16).
     fn check_accounted(&self, id: usize) -> Checked {
         ensure!(
             Receipt,
@@ -415,7 +473,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A receipt states what has happened.
+    /// Checks that each receipt states what has really happened to its event.
     pub fn check_receipts(&self, batches: &[ReceiptBatch]) -> Checked {
         for receipt in batches.iter().flat_map(ReceiptBatch::receipts) {
             let Some(id) = (0..self.facts.len()).find(|id| receipt_key(*id) == receipt.key) else {
@@ -432,7 +490,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Guarantees 4 and 6, when the store changes.
+    /// Checks after a store job that no confirmed event was lost, and that only abandoned ones are dead (guarantees 4 and 6).
     pub fn check_store(&self) -> Checked {
         for (id, (event, facts)) in self.wal.events.iter().zip(&self.facts).enumerate() {
             ensure!(
@@ -454,13 +512,15 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Guarantee 9. `held` is the core's own count; `extra` of those events may come from the store, a resend or the
-    /// lookahead. `taken` are the IDs of the events that it has read, without those that the lookahead passed over.
-    pub fn check_memory(&self, taken: Range<usize>, held: usize, extra: usize) -> Checked {
+    /// Checks that the window bounds the core's memory (guarantee 9).
+    ///
+    /// `held` is the core's own count of its events. Up to `extra` of them are outside the window, because they come from
+    /// the store, a resend or the lookahead. `read_ids` are the events that it has read, without those of the lookahead.
+    pub fn check_memory(&self, read_ids: Range<usize>, held: usize, extra: usize) -> Checked {
         let limit = self.config.source.limits().window_events + MAX_BATCH;
         ensure!(Memory, held < limit + extra, "the core holds {held} events");
-        if taken.len() >= limit {
-            let unsettled = self.facts[taken].iter().filter(|it| !it.is_settled()).count();
+        if read_ids.len() >= limit {
+            let unsettled = self.facts[read_ids].iter().filter(|it| !it.is_settled()).count();
             ensure!(Memory, unsettled < limit, "the core has read {unsettled} unsettled events");
         }
         Ok(())

@@ -1,4 +1,9 @@
-//! The contract of `src/relay/store.rs`. Every case runs against the in-memory store and both backends.
+//! Tests the contract for stores of parked events. Every case runs against the simulation's in-memory store, PostgreSQL
+//! and Cassandra, which shows that the simulation models the real stores.
+//!
+//! A *queue* is the parked events of one ordering key and sink. Events are identified by a number, which is both their ID
+//! and their commit LSN. `store.open` starts a new session whose stream begins at the given LSN. `StoreJob::Remove` takes
+//! the places to remove from their queues, and those of them that stay stored as dead letters.
 
 mod cassandra;
 mod subjects;
@@ -15,6 +20,7 @@ use crate::actions::{Key, Kind, NO_KEY};
 use crate::fixtures::{key_parts, row, transaction};
 use crate::store::{retry, retry_all, skip};
 
+/// Defines a module for each case, with one test per store.
 macro_rules! cases {
     ($($case:ident),* $(,)?) => {$(
         mod $case {
@@ -53,14 +59,15 @@ async fn an_event_is_loaded_as_it_was_parked(store: &mut impl Subject) {
     let before = store.open(0).await.barrier;
     let event = rejected(1, 3);
     let answer = store.call(StoreJob::Park(vec![event.clone()])).await;
-    let StoreAnswer::Parked(Ok(receipt)) = answer else { panic!("{answer:?}") };
-    assert!(receipt.missing.is_empty() && store.is_later(receipt.barrier, before));
+    let StoreAnswer::Parked(Ok(outcome)) = answer else { panic!("{answer:?}") };
+    assert!(outcome.missing.is_empty() && store.is_later(outcome.barrier, before));
     let loaded = load(store, &[1], 1).await;
     assert_eq!(format!("{:?}", loaded[0].events), format!("{:?}", [event]));
 }
 
 async fn a_repeated_write_keeps_the_row_and_takes_the_newer_refusal(store: &mut impl Subject) {
     let attempts = |content: StoreContent| content.units[0].refusal.as_ref().unwrap().attempts;
+    // Writing the event again must neither change its sink nor turn it back into a halted event.
     let moved = ParkedEvent { sink: None, ..event(1, 0) };
     for event in [
         with_fate(1, Fate::Halted),
@@ -74,10 +81,13 @@ async fn a_repeated_write_keeps_the_row_and_takes_the_newer_refusal(store: &mut 
     let stored = content(store).await;
     assert_eq!((queues(&stored), stored.units[0].sink.as_deref()), (vec![(1, 1)], Some("kafka")));
     assert_eq!(attempts(stored), 2);
+
     store.submit(StoreJob::Refuse(place(1), refusal(5)));
     assert_eq!(attempts(content(store).await), 5);
-    for fate in [Fate::Dead, Fate::Parked] {
-        park(store, [with_fate(1, fate)]).await;
+
+    // Once the event is dead, parking it again does not return it to its queue.
+    for state in [Fate::Dead, Fate::Parked] {
+        park(store, [with_fate(1, state)]).await;
         assert_eq!(queues(&content(store).await), []);
     }
 }
@@ -97,6 +107,7 @@ async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl Subject) {
         ],
     )
     .await;
+    // Key 0 has the events 1, 3 and 4. The unrouted event, and each event without a key, has a queue of its own.
     assert_eq!(queues(&content(store).await), [(1, 3), (2, 1), (5, 1), (6, 1), (7, 1)]);
     assert_eq!(
         pages(store, &[1, 2, 6], 2).await,
@@ -108,6 +119,7 @@ async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl Subject) {
 async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl Subject) {
     park(store, [1, 2, 3].map(|id| event(id, 0))).await;
     let before = content(store).await.barrier;
+    // Event 1 is delivered, and event 2 becomes a dead letter.
     for _ in 0..2 {
         let answer = store
             .call(StoreJob::Remove(vec![place(1), place(2)], vec![(place(2), refusal(1))]))
@@ -117,11 +129,15 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl Subject) 
             "{answer:?}"
         );
         let left = content(store).await;
-        assert_eq!((queues(&left), kept(&left), left.totals.events), (vec![(3, 1)], vec![2, 3], 2));
+        assert_eq!(queues(&left), vec![(3, 1)]);
+        assert_eq!(kept(&left), vec![2, 3]);
+        assert_eq!(left.totals.events, 2);
     }
+
     assert_eq!(pages(store, &[1], 9).await, [(vec![], None)]);
     assert_eq!(pages(store, &[2], 9).await, [(vec![3], None)]);
-    assert_eq!(queues(&ask(store, retry(&[2])).await.1), [(2, 2)]);
+    let (_, after_retry) = ask(store, retry(&[2])).await;
+    assert_eq!(queues(&after_retry), [(2, 2)]);
 }
 
 async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl Subject) {
@@ -132,33 +148,43 @@ async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl Subject) {
         attempts: 2,
     };
     let letter = Some(Box::new(PendingLetter { cause, destination: "dead".to_owned() }));
+    // The job is repeated to show that it is idempotent.
     for _ in 0..2 {
         let refusal = Refusal { letter: letter.clone(), ..refusal(0) };
         store.call(StoreJob::Remove(vec![place(1)], vec![(place(1), refusal)])).await;
         let left = content(store).await;
         assert_eq!(queues(&left), [(1, 1), (2, 1)]);
-        let unit = left.units.iter().find(|it| it.first == place(1)).unwrap();
-        assert_eq!((&*unit.destination, &unit.refusal.as_ref().unwrap().letter), ("dead", &letter));
+        let queue = left.units.iter().find(|it| it.first == place(1)).unwrap();
+        assert_eq!(
+            (&*queue.destination, &queue.refusal.as_ref().unwrap().letter),
+            ("dead", &letter)
+        );
     }
     assert_eq!(pages(store, &[1], 9).await, [(vec![1], None)]);
 }
 
 async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl Subject) {
     park(store, [event(1, 0), event(2, 0), event(3, 1), with_fate(4, Fate::Halted)]).await;
+    // There is no event 9. Skipped events stay stored, but do not count in the totals.
     let (skipped, left) = ask(store, skip(&[1, 4, 9])).await;
     assert_eq!((skipped, kept(&left), left.totals.events), (vec![1, 4], vec![1, 2, 3, 4], 2));
     assert!(ask(store, skip(&[1])).await.0.is_empty());
+
+    // Neither parking, removal nor a retry of all events revives it.
     park(store, [event(1, 0)]).await;
     store.call(StoreJob::Remove(vec![place(1)], Vec::new())).await;
     assert_eq!(ask(store, retry_all()).await.0, [2, 3]);
-    let (firsts, left) = ask(store, retry(&[1])).await;
-    assert_eq!((firsts, queues(&left)), (vec![1], vec![(1, 2), (3, 1)]));
+
+    let (queue_heads, left) = ask(store, retry(&[1])).await;
+    assert_eq!((queue_heads, queues(&left)), (vec![1], vec![(1, 2), (3, 1)]));
 }
 
+/// The row of a halted event is only a copy for operators, because the source will deliver that event again.
 async fn reopening_keeps_everything_but_halted_copies(store: &mut impl Subject) {
     park(store, [event(1, 0), event(2, 0), with_fate(3, Fate::Dead), with_fate(4, Fate::Halted)])
         .await;
     assert_eq!(kept(&content(store).await), [1, 2, 3]);
+    // A stream that starts at LSN 2 cannot redeliver event 1.
     let found = store.open(2).await;
     assert_eq!((queues(&found), kept(&found), found.totals.events), (vec![(1, 2)], vec![2, 3], 3));
     assert!(ask(store, skip(&[4])).await.0.is_empty());
@@ -183,7 +209,7 @@ async fn a_superseded_session_cannot_write(store: &mut impl Subject) {
     assert!(found.units[0].refusal.is_none());
 }
 
-/// An event's ID is also the LSN of its commit.
+/// Returns the place of the event with this ID, which is also the LSN of its commit.
 fn place(id: u64) -> Place {
     Place { commit_lsn: Lsn::new(id), ordinal: 0 }
 }
@@ -206,8 +232,8 @@ fn event(id: u64, key: Key) -> ParkedEvent {
     }
 }
 
-fn with_fate(id: u64, fate: Fate) -> ParkedEvent {
-    ParkedEvent { fate, ..event(id, 0) }
+fn with_fate(id: u64, state: Fate) -> ParkedEvent {
+    ParkedEvent { fate: state, ..event(id, 0) }
 }
 
 fn rejected(id: u64, attempts: u32) -> ParkedEvent {
@@ -228,29 +254,32 @@ fn refusal(attempts: u32) -> Refusal {
 async fn park(store: &mut impl Subject, events: impl Into<Vec<ParkedEvent>>) {
     let answer = store.call(StoreJob::Park(events.into())).await;
     assert!(
-        matches!(&answer, StoreAnswer::Parked(Ok(receipt)) if receipt.missing.is_empty()),
+        matches!(&answer, StoreAnswer::Parked(Ok(outcome)) if outcome.missing.is_empty()),
         "{answer:?}"
     );
 }
 
-async fn load(store: &mut impl Subject, firsts: &[u64], limit: usize) -> Vec<ParkedPage> {
-    match store.call(StoreJob::Load(firsts.iter().copied().map(place).collect(), limit)).await {
+/// Loads up to `limit` events from each queue that starts at one of these event IDs.
+async fn load(store: &mut impl Subject, queue_heads: &[u64], limit: usize) -> Vec<ParkedPage> {
+    match store.call(StoreJob::Load(queue_heads.iter().copied().map(place).collect(), limit)).await
+    {
         StoreAnswer::Loaded(Ok(pages)) => pages,
         other => panic!("{other:?}"),
     }
 }
 
-/// The events of each page, and where its queue continues.
+/// Calls [`load`], and returns the event IDs of each page, and the ID at which its queue continues, if it does.
 async fn pages(
     store: &mut impl Subject,
-    firsts: &[u64],
+    queue_heads: &[u64],
     limit: usize,
 ) -> Vec<(Vec<u64>, Option<u64>)> {
     let summary =
         |page: ParkedPage| (page.events.iter().map(|it| id(it.place)).collect(), page.next.map(id));
-    load(store, firsts, limit).await.into_iter().map(summary).collect()
+    load(store, queue_heads, limit).await.into_iter().map(summary).collect()
 }
 
+/// Applies an operator's request. Returns the IDs of the affected events, and the store's content afterwards.
 async fn ask(store: &mut impl Subject, request: ParkedRequest) -> (Vec<u64>, StoreContent) {
     match store.call(StoreJob::Ask(request)).await {
         StoreAnswer::Asked(Ok((places, content))) => {
@@ -264,11 +293,12 @@ async fn content(store: &mut impl Subject) -> StoreContent {
     ask(store, ParkedRequest::Refresh).await.1
 }
 
-/// The first event and the length of each queue.
+/// Returns the ID of the first event and the length of each queue.
 fn queues(content: &StoreContent) -> Vec<(u64, u64)> {
     content.units.iter().map(|unit| (id(unit.first), unit.events)).collect()
 }
 
+/// Returns the IDs of the stored events that the source may deliver again.
 fn kept(content: &StoreContent) -> Vec<u64> {
     let mut ids: Vec<u64> = content.kept.iter().map(|(place, _)| id(*place)).collect();
     ids.sort_unstable();

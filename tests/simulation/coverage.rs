@@ -1,15 +1,20 @@
-//! Counts the histories that reach each situation, so that a generator that no longer reaches one fails the test.
-//! Also counts the events that were exempted from a check.
+//! Counts how many simulated runs (*histories*) reach each interesting situation, such as a duplicate or a full window.
+//!
+//! The simulations assert a minimum for each count, so a generator that no longer reaches a situation fails the test.
+//! This module also counts the events that were exempted from a check.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
+/// An enum of the situations that one simulation must reach.
 pub trait Situation: Copy + fmt::Debug + Send + 'static {
     const ALL: &[Self];
+    /// Returns the index of this situation in [`Self::ALL`].
     fn index(self) -> usize;
 }
 
+/// Defines the enum `Reached` with these variants, and implements [`Situation`] for it.
 macro_rules! situations {
     ($($name:ident),* $(,)?) => {
         #[derive(Clone, Copy, Debug)]
@@ -27,16 +32,53 @@ macro_rules! situations {
 pub(crate) use situations;
 
 situations! {
-    Duplicate, ReorderedAck, AckAfterGiveBack, Nack, ResetInFlight, SinkFull, DeniedTopic, DeadLetterSent, NewPartition,
-    Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored, Discarded, DeliveredFromStore, FailedJob, UncertainWrite,
-    MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
-    WriteAfterTakeover, CleanStop, Reconnect, CarriedReceipts, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
-    Outage, Lookahead, Withdrawn, SkippedInDoubt, BreakerOpen, TimedOut, Isolated, ResendRestarted,
-    KeyIncomplete, KeyRepaired, WalPressure, ParkingCapped, SlotReleased, ResendAwaitedVisibility, ResendAwaitedBacklog,
-    ReconfiguredAfterTakeover, DurableAheadOfStream, ProducerExpired, OutOfOrderSequence, ImplicitAck, StaleBatches,
+    // A broker stored an event twice, or acknowledged messages out of order.
+    Duplicate, ReorderedAck,
+    // An acknowledgment arrived after the relay had taken back the events in flight.
+    AckAfterGiveBack,
+    // A sink got a nack, lost its connection with events in flight, had no room, or was denied a topic.
+    Nack, ResetInFlight, SinkFull, DeniedTopic,
+    // A dead letter reached its topic, or a session was reopened to use a new partition.
+    DeadLetterSent, NewPartition,
+    // The store held a parked event, one without a route, a copy of a halted event, or a dead letter.
+    Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored,
+    // A rejected event was dropped by policy, or a parked one was delivered.
+    Discarded, DeliveredFromStore,
+    // A store job failed, had an unknown outcome, could not park one of its events, or was fenced.
+    FailedJob, UncertainWrite, MissingRow, Fenced,
+    // An operator skipped or retried an event.
+    Skipped, Retried,
+    // A key ended on a resent event, or a resend learned of new events that it has to repeat.
+    ResendChecked, ResendCaughtUp,
+    WindowFull, CrashWithPendingJob, WriteAfterTakeover, CleanStop, Reconnect,
+    // A session lost its source before its receipts were stored.
+    CarriedReceipts,
+    // Parked events got new routes, or one key had parked events both with and without a route.
+    Rerouted, UnroutedAndRouted,
+    // A backfill parked events, or began while later events were parked.
+    TableReadParked, TableReadBeforeParked,
+    // No destination accepted events, or the core probed the destinations behind a full window.
+    Outage, Lookahead,
+    // Unsent events were purged from a client, or a skip warned that its events may have been delivered.
+    Withdrawn, SkippedInDoubt,
+    // A circuit breaker opened, a request timed out, or other topics were checked while one was degraded.
+    BreakerOpen, TimedOut, Isolated,
+    // A resend resumed after an interruption, left a key incomplete, or completed such a key.
+    ResendRestarted, KeyIncomplete, KeyRepaired,
+    // The WAL budget forced parking, that parking reached its limit, or it let the slot advance.
+    WalPressure, ParkingCapped, SlotReleased,
+    // A resend waited for commits to become visible, or for earlier events to be confirmed.
+    ResendAwaitedVisibility, ResendAwaitedBacklog,
+    ReconfiguredAfterTakeover,
+    // The store reported a barrier as durable before the stream had reached it.
+    DurableAheadOfStream,
+    // Kafka expired a producer's state, or rejected a sequence number.
+    ProducerExpired, OutOfOrderSequence,
+    // A Kafka batch was acknowledged only through a later one, or grew old while in flight.
+    ImplicitAck, StaleBatches,
 }
 
-/// Why a check was not applied to an event.
+/// Why a check was not applied to an event. A relay is *superseded* once another process has taken over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exemption {
     /// A relay had sent the event before it was superseded, and the broker received it afterwards.
@@ -45,7 +87,7 @@ pub enum Exemption {
     SkipAnsweredAfterTakeover,
     /// A key ends on this old event, which a superseded relay had in flight.
     LastRecordOfSupersededRelay,
-    /// A key ends on this old event, and is listed for its destination.
+    /// A key ends on this old event, but a resend has listed the key as incomplete for that destination.
     KeyListedAsIncomplete,
     /// The event arrived out of order, or its key ends on it. A resend had not finished that key when
     /// it listed the whole table as incomplete.
@@ -54,6 +96,7 @@ pub enum Exemption {
     ProducerEvicted,
 }
 
+/// The counts of one history, or the sum over many.
 #[derive(Debug)]
 pub struct Coverage<S = Reached> {
     /// The number of histories, by the index of their situation.
@@ -73,12 +116,15 @@ impl<S: Situation> Default for Coverage<S> {
 }
 
 impl<S: Situation> Coverage<S> {
+    /// Records that this history has reached the situation. Repeated calls count once.
     pub fn mark(&mut self, situation: S) {
         self.mark_if(situation, true);
     }
 
     pub fn mark_if(&mut self, situation: S, is_reached: bool) {
-        self.histories[situation.index()] |= u64::from(is_reached);
+        if is_reached {
+            self.histories[situation.index()] = 1;
+        }
     }
 
     pub fn exempt(&mut self, reason: Exemption, events: usize) {
@@ -86,7 +132,9 @@ impl<S: Situation> Coverage<S> {
     }
 
     pub fn add(&mut self, other: &Self) {
-        self.histories.iter_mut().zip(&other.histories).for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.histories.iter_mut().zip(&other.histories) {
+            *sum += count;
+        }
         for (reason, events) in &other.exempted_events {
             self.exempt(*reason, *events);
         }

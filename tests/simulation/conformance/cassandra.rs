@@ -1,4 +1,6 @@
-//! The Cassandra store, on the node at `CASSANDRA_NODES`. Each case has its own partition of one table.
+//! Adapts Cassandra's store of parked events to the conformance tests, which run the same cases against every store.
+//!
+//! It uses the node at `CASSANDRA_NODES`. Each case has its own partition of one shared state table.
 
 use std::sync::Arc;
 
@@ -18,20 +20,24 @@ const KEYSPACE: &str = "CREATE KEYSPACE IF NOT EXISTS conformance
 
 pub struct Cassandra {
     rows: StatePartition,
+    /// The handle to the store of the current session. It is `None` only during construction.
     worker: Option<Store>,
 }
 
 impl Cassandra {
+    /// Creates an empty store, with an open session whose stream starts at position 0.
     pub async fn new() -> Self {
         static CREATED: OnceCell<()> = OnceCell::const_new();
         let node = crate::shared_servers::address("cassandra", "CASSANDRA_NODES");
         let text = format!(
             "source: {{cassandra: {{contact_points: '{node}', keyspace: conformance, group: g, topics: t, partitions: 1}}}}"
         );
+        // The configuration has no file, and uses no environment variables.
         let SourceConfig::Cassandra(config) = Config::parse(&text, None, &|_| None).unwrap().source
         else {
             unreachable!()
         };
+
         let client = Client::connect(&config).await.unwrap();
         let table = schema::state(&config);
         let create = async || {
@@ -40,13 +46,15 @@ impl Cassandra {
             }
         };
         CREATED.get_or_init(create).await;
-        let rows = StatePartition::new(&client, &config, uuid::Uuid::new_v4().to_string());
-        LeaseRow::create(&rows).await.unwrap();
-        let mut subject = Self { rows, worker: None };
+
+        let partition = StatePartition::new(&client, &config, uuid::Uuid::new_v4().to_string());
+        LeaseRow::create(&partition).await.unwrap();
+        let mut subject = Self { rows: partition, worker: None };
         subject.open(0).await;
         subject
     }
 
+    /// Takes over the lease on the partition, which fences the writes of its previous holder.
     async fn take_lease(&self) -> Lease {
         let row = LeaseRow::read(&self.rows).await.unwrap().unwrap();
         let mut lease = Lease::after(self.rows.clone(), &row);
@@ -58,8 +66,9 @@ impl Cassandra {
 impl Subject for Cassandra {
     async fn open(&mut self, start: u64) -> StoreContent {
         let lease = Arc::new(Mutex::new(self.take_lease().await));
-        let store =
-            ParkedStore::open(&lease, fixtures::config(&[]).source.kinds()[0]).await.unwrap();
+        let config = fixtures::config(&[]);
+        let table_config = config.source.kinds()[0];
+        let store = ParkedStore::open(&lease, table_config).await.unwrap();
         let (worker, content) = store.start(Position::new(start, 0));
         self.worker = Some(worker);
         content
@@ -77,7 +86,7 @@ impl Subject for Cassandra {
         self.worker.as_mut().unwrap().answer().await.unwrap()
     }
 
-    /// A conditional write is as durable as the cursor, so nothing waits for it.
+    /// Expects no barrier, because a parked event is as durable as the relay's stored position once it is written.
     fn is_later(&self, barrier: Option<Position>, _: Option<Position>) -> bool {
         barrier.is_none()
     }

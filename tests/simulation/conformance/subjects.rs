@@ -1,4 +1,5 @@
-//! The stores under test. Each starts empty, with an open session.
+//! Adapts the in-memory store and PostgreSQL's store of parked events to the conformance tests, which run the same cases
+//! against every store. Each store starts empty, with an open session whose stream starts at LSN 0.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -17,26 +18,29 @@ use crate::store::{Lease, MemoryStore};
 pub trait Subject {
     /// Replaces the session with one whose stream starts at this LSN.
     async fn open(&mut self, start: u64) -> StoreContent;
-    /// Another process opens the store.
+    /// Lets another process take over the store, which fences the current session.
     async fn supersede(&mut self);
     fn submit(&mut self, job: StoreJob);
     async fn answer(&mut self) -> StoreAnswer;
 
-    /// Whether a write's barrier is as it must be after an earlier one.
+    /// Returns whether a write's `barrier` is valid, given the barrier from `before` that write. By default, it must advance.
     fn is_later(&self, barrier: Option<Position>, before: Option<Position>) -> bool {
-        barrier > before
+        barrier.is_some_and(|barrier| before.is_none_or(|before| barrier > before))
     }
 
+    /// Submits a job, and waits for the next answer.
     async fn call(&mut self, job: StoreJob) -> StoreAnswer {
         self.submit(job);
         self.answer().await
     }
 }
 
+/// The simulation's store, which executes each job as soon as it is submitted.
 #[derive(Default)]
 pub struct Memory {
     store: MemoryStore,
     wal: Wal,
+    /// The current session's right to write. It is `None` only during construction.
     lease: Option<Lease>,
     answers: VecDeque<StoreAnswer>,
 }
@@ -69,6 +73,7 @@ impl Subject for Memory {
     }
 }
 
+/// The slot's name, which also labels the test's connections, statements and database.
 const NAME: &str = "conformance";
 const SCHEMA: &str = concat!(
     include_str!("../../../migrations/0002_relay.sql"),
@@ -79,6 +84,7 @@ const SCHEMA: &str = concat!(
 pub struct Postgres {
     settings: Settings,
     session: SqlSession,
+    /// The handle to the store of the current session. It is `None` only during construction.
     worker: Option<Store>,
 }
 
@@ -88,6 +94,7 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
     let admin = postgres::connect(&Settings::parse(&url, None).unwrap(), NAME).await.unwrap();
     let database = format!("{NAME}_{}", uuid::Uuid::new_v4().simple());
     admin.batch(NAME, &format!("CREATE DATABASE {database}")).await.unwrap();
+
     let run = async {
         let (server, _) = url.rsplit_once('/').unwrap();
         let settings = Settings::parse(&format!("{server}/{database}"), None).unwrap();
@@ -97,6 +104,8 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
         subject.open(0).await;
         case(&mut subject).await;
     };
+
+    // The database is dropped even if the case panics.
     let result = AssertUnwindSafe(Box::pin(run)).catch_unwind().await;
     admin.batch(NAME, &format!("DROP DATABASE {database} WITH (FORCE)")).await.unwrap();
     result.unwrap_or_else(|panic| resume_unwind(panic));
@@ -104,13 +113,21 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
 
 impl Subject for Postgres {
     async fn open(&mut self, start: u64) -> StoreContent {
+        // Taking over the parked events fences their previous holder.
         let holder = ParkingHolder::take(&self.session, NAME).await.unwrap();
         let config = fixtures::config(&[]).postgres().unwrap();
         let start = Lsn::new(start);
         let content = postgres::store::content(&self.session, &holder, start).await.unwrap();
         let connector = Connector::new(&config, &self.settings);
-        let worker =
-            postgres::store::start(&connector, config.source, holder, start, &content, None);
+        let receipt_writer = None;
+        let worker = postgres::store::start(
+            &connector,
+            config.source,
+            holder,
+            start,
+            &content,
+            receipt_writer,
+        );
         self.worker = Some(worker);
         content
     }
