@@ -1,4 +1,4 @@
-//! Configurations, metrics and rows. What is expensive to build is cached per thread.
+//! Builds the configurations, metrics and outbox rows of the simulation. What is expensive to build is cached per thread.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -14,33 +14,39 @@ use pgoutbox::lsn::Lsn;
 use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPICS, Topic};
 use crate::routing::Routing;
 
+/// The two sinks have the first two names, or the last two after a simulated rename.
 pub const SINKS: [&str; 3] = ["kafka", "rabbitmq", "renamed"];
 pub const TOPIC_NAMES: [&str; TOPICS] = ["t0", "t1", "t2", "t3"];
+
+const TEXT_TYPE_OID: u32 = 25;
 
 type Variant = (Vec<Setting>, Routing);
 
 thread_local! {
     pub static METRICS: Arc<Metrics> = Arc::new(Metrics::new("simulation", SINKS.into_iter()).unwrap());
     static CONFIGS: RefCell<HashMap<Variant, Rc<Config>>> = RefCell::default();
-    static VALIDATING: Config = {
+    /// A configuration whose only purpose is its compiled JSON Schema, which all others share. It accepts only strings.
+    static SCHEMA_CONFIG: Config = {
         let text = "source: {postgres: {url: unused}}\nroutes: [{json_schema: {file: tests/schemas/string.json}}]";
         Config::parse(text, None, &|_| None).unwrap()
     };
     static SHAPE: Arc<Shape> = {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
-        let columns = names.map(|name| Column { name: name.to_owned(), type_oid: 25 });
+        let columns = names.map(|name| Column { name: name.to_owned(), type_oid: TEXT_TYPE_OID });
         Arc::new(Shape::of(&config(&[]).source.postgres().unwrap().table("public", "outbox").unwrap(), columns.into()))
     };
 }
 
+/// Returns the configuration with these settings and the initial routes.
 pub fn config(settings: &[Setting]) -> Rc<Config> {
     routed_config(settings, Routing::default())
 }
 
 pub fn routed_config(settings: &[Setting], routing: Routing) -> Rc<Config> {
-    CONFIGS.with_borrow_mut(|all| {
+    CONFIGS.with_borrow_mut(|cache| {
         Rc::clone(
-            all.entry((settings.to_vec(), routing))
+            cache
+                .entry((settings.to_vec(), routing))
                 .or_insert_with(|| parse(settings, routing).into()),
         )
     })
@@ -48,19 +54,20 @@ pub fn routed_config(settings: &[Setting], routing: Routing) -> Rc<Config> {
 
 fn parse(settings: &[Setting], routing: Routing) -> Config {
     let mut policy = "refused: park".to_owned();
-    let mut rest = String::new();
-    let mut window = 64;
+    let mut top_level_yaml = String::new();
+    let mut window_events = 64;
     let mut parking = Vec::new();
     for setting in settings {
         match setting {
             Setting::Refused(word) => policy = format!("refused: {word}"),
             Setting::DeadLetterTopic => policy = "dead_letter: {topic: dead}".to_owned(),
-            Setting::OnUnmatched(word) => rest += &format!("on_unmatched: {word}\n"),
-            Setting::SmallWindow => window = 4,
+            Setting::OnUnmatched(word) => top_level_yaml += &format!("on_unmatched: {word}\n"),
+            Setting::SmallWindow => window_events = 4,
             Setting::SmallStore => parking.push("max_events: 3"),
             Setting::MediumStore => parking.push("max_events: 2000"),
             Setting::AttemptLimit => parking.push("max_attempts: 2"),
-            Setting::RateLimit => rest += "max_rate: 20\n",
+            Setting::RateLimit => top_level_yaml += "max_rate: 20\n",
+            // These are applied below, or affect only the simulated environment.
             Setting::HaltingRoute(_)
             | Setting::KafkaBatches
             | Setting::ProducerExpiryMinutes(_)
@@ -71,7 +78,8 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             | Setting::Webhook => {}
         }
     }
-    rest += &format!("parking: {{{}}}\n", parking.join(", "));
+    top_level_yaml += &format!("parking: {{{}}}\n", parking.join(", "));
+
     let route = |topic| {
         let name = TOPIC_NAMES[topic];
         let sink = routing.sink_name(routing.broker(topic)?);
@@ -82,29 +90,32 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
         ))
     };
     let routes: String = (0..TOPICS).filter_map(route).collect();
+
     let [first, second] = Broker::ALL.map(|broker| routing.sink_name(broker));
-    // The core learns how a sink behaves from the sink, so both can be configured with topics.
+    // Both sinks can be configured as Kafka, because the core learns a sink's behavior from its simulated client.
     let text = format!(
         "source: {{postgres: {{url: unused, slot: simulation}}}}
 sinks: {{{first}: {{kafka: {{brokers: 'unused:1'}}}}, {second}: {{kafka: {{brokers: 'unused:1'}}}}}}
 routes:
 {routes}  - {{match: {{event_type: filtered}}, drop: true}}
-{rest}"
+{top_level_yaml}"
     );
+
     let mut config = Config::parse(&text, None, &|_| None).unwrap();
     for route in &mut config.routes {
-        route.json_schema = VALIDATING.with(|it| it.routes[0].json_schema.clone());
+        route.json_schema = SCHEMA_CONFIG.with(|it| it.routes[0].json_schema.clone());
     }
     let SourceConfig::Postgres(source) = &mut config.source else { unreachable!() };
-    source.limits.window_events = window;
-    source.limits.window_bytes = window * 2048;
+    source.limits.window_events = window_events;
+    // With 2 KiB per event, the limit on events is reached before the limit on bytes.
+    source.limits.window_bytes = window_events * 2048;
     if routing.has_short_key {
         source.tables[0].order_by = vec!["aggregate_id".to_owned()];
     }
     config
 }
 
-/// The payload tells the simulated brokers how to treat the event.
+/// Returns the payload for an event of this kind. The simulated brokers decide by the payload whether to reject it.
 pub fn payload(kind: Kind) -> &'static [u8] {
     match kind {
         Kind::Poison => b"\"poison\"",
@@ -121,6 +132,7 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
         _ => TOPIC_NAMES[topic],
     };
     let payload = match kind {
+        // The router rejects both: an array violates the JSON Schema, and 1 GiB exceeds `max_event_size`.
         Kind::Oversized if id % 2 == 1 => Value::Text(b"[]"),
         Kind::Oversized => Value::Omitted(1 << 30),
         _ => Value::Text(payload(kind)),
@@ -137,15 +149,17 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
     OutboxEvent { shape: SHAPE.with(Arc::clone), tuple: Tuple::from_values(values) }
 }
 
+/// Returns the values of the ordering key, which are the aggregate type and ID, or `None` for an event without a key.
 pub fn key_parts(key: Key) -> Option<Vec<Option<Bytes>>> {
     (key != NO_KEY).then(|| vec![Some("order".into()), Some(key.to_string().into())])
 }
 
+/// Returns a transaction whose ID, commit LSN and commit time all equal `lsn`.
 pub fn transaction(lsn: u64) -> Transaction {
     Transaction { xid: lsn as u32, commit_lsn: Lsn::new(lsn), commit_time_micros: lsn as i64 }
 }
 
-/// The candidate that an action's number selects.
+/// Returns the candidate at the index `nth` modulo their number, or `None` if there are none.
 pub fn select<T>(mut candidates: impl Iterator<Item = T> + Clone, nth: usize) -> Option<T> {
     let nth = nth.checked_rem(candidates.clone().count())?;
     candidates.nth(nth)

@@ -1,5 +1,7 @@
-//! Turns a seed into a history. Each history enables a random subset of the faults (swarm testing): frequent crashes
-//! would otherwise keep every history away from the states that take many steps to reach.
+//! Turns a seed into a *history* for the core's simulation: a list of settings and a list of actions.
+//!
+//! Each history enables a random subset of the faults (swarm testing). Frequent crashes would otherwise keep every
+//! history away from the states that take many steps to reach. The same seed always gives the same history.
 
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
@@ -11,6 +13,7 @@ use crate::actions::{
 };
 use crate::source::{MAX_BATCH, WAL_BUDGET};
 
+/// Draws the actions of one history from its keys, topics and kinds of event. A repeated entry is more likely.
 struct Generator {
     rng: SmallRng,
     keys: Vec<u8>,
@@ -18,7 +21,7 @@ struct Generator {
     kinds: Vec<Kind>,
 }
 
-/// An action's weight, the share of histories that have it, and its constructor.
+/// An action's relative weight, the probability that a history enables it, and its constructor.
 type Choice = (u32, f64, fn(&mut Generator) -> Action);
 
 const CHOICES: &[Choice] = &[
@@ -70,9 +73,11 @@ const CHOICES: &[Choice] = &[
     (2, 0.25, |it| Action::ReadTable(1 + it.nth())),
 ];
 
+/// Generates the history of a seed. One in five concentrates on schema changes, and another on resends.
 pub fn history(seed: u64) -> History {
     let mut rng = SmallRng::seed_from_u64(seed);
     let [halt, drop, dead] = ["halt", "drop", "dead_letter"].map(Setting::Refused);
+    // Each setting and each kind of event comes with the probability that a history has it.
     let settings = [
         (0.6, pick(&mut rng, &[halt, drop, dead, Setting::DeadLetterTopic])),
         (0.3, Setting::OnUnmatched(pick(&mut rng, &["halt", "drop"]))),
@@ -91,9 +96,10 @@ pub fn history(seed: u64) -> History {
         (0.1, Kind::Filtered),
     ];
     let mut settings = subset(&mut rng, &settings);
-    let weights = CHOICES.iter().map(|(weight, share, _)| {
-        weight * pick(&mut rng, &[1, 2, 4]) * u32::from(rng.random_bool(*share))
-    });
+
+    let weights = CHOICES
+        .iter()
+        .map(|(weight, probability, _)| random_weight(&mut rng, *weight, *probability));
     let weights = WeightedIndex::new(weights).unwrap();
     let length = rng.random_range(40..200);
     let mut generator = Generator {
@@ -102,26 +108,27 @@ pub fn history(seed: u64) -> History {
         kinds: [subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
         rng,
     };
+
     if seed % 5 == 3 {
         settings.push(Setting::Registry);
         return History { settings, actions: generator.schema_changes(&weights, length) };
     } else if seed % 5 == 4 {
         return History { settings, actions: generator.resends(&weights, length) };
     }
-    let outage = generator.rng.random_bool(0.1).then(|| generator.outage());
-    let outage = outage.or_else(|| {
-        generator
-            .rng
-            .random_bool(0.02)
-            .then(|| Action::Isolate(generator.topic(), generator.degradation()))
-    });
+
+    let outage = if generator.rng.random_bool(0.1) {
+        Some(generator.outage())
+    } else if generator.rng.random_bool(0.02) {
+        Some(Action::Isolate(generator.topic(), generator.degradation()))
+    } else {
+        None
+    };
     let mut actions = Vec::new();
     if let Some(outage) = outage {
         // An outage needs an idle relay, and a new session has yet to confirm its first position.
         actions.extend([Action::Run, outage]);
     }
-    let action = |_| CHOICES[generator.rng.sample(&weights)].2(&mut generator);
-    actions.extend((0..length).map(action));
+    actions.extend((0..length).map(|_| generator.random_action(&weights)));
     History { settings, actions }
 }
 
@@ -129,11 +136,12 @@ pub fn history(seed: u64) -> History {
 pub fn kafka_history(seed: u64) -> History {
     let History { mut settings, actions: mut background } = history(seed);
     settings.push(Setting::KafkaBatches);
-    // These need an idle relay.
+    // These actions need an idle relay, which the added traffic prevents.
     background.retain(|action| {
         !matches!(action, Action::Outage(..) | Action::LongOutage(..) | Action::Isolate(..))
     });
 
+    // The inverted seed makes these choices independent of the ordinary history's.
     let mut rng = SmallRng::seed_from_u64(!seed);
     let mut actions = vec![Action::Run];
     for other_actions in background.chunks(3).take(8) {
@@ -145,7 +153,7 @@ pub fn kafka_history(seed: u64) -> History {
 
 /// Sends a few events to one topic, and lets some of their batches fail.
 fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
-    // The ages lie on both sides of the sink's limit for a recent record, and of the broker's expiry.
+    // The ages lie on both sides of the sink's limit for a recent record (30 minutes), and of the broker's expiry (120).
     let mut actions = vec![Action::Backdate(pick(rng, &[0, 0, 0, 29, 31, 180, 180]))];
     for _ in 0..rng.random_range(1..=3) {
         actions.push(Action::Insert(rng.random_range(0..2), 0, Kind::Valid));
@@ -167,31 +175,41 @@ fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
 }
 
 impl Generator {
-    /// Delivers some events, and resends them among other actions. The keys then fall idle, because a new event hides a rewind.
+    fn random_action(&mut self, weights: &WeightedIndex<u32>) -> Action {
+        let (_, _, construct) = CHOICES[self.rng.sample(weights)];
+        construct(self)
+    }
+
+    /// Delivers some events, and resends them among other actions. Inserts stop in the first half, because a new event would
+    /// hide that a resend has left its key on an old one.
     fn resends(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
         let events = self.rng.random_range(3..16);
         let idle_from = self.rng.random_range(0..length / 2);
         let mut actions = vec![Action::AcceptPoison(true)];
         actions.extend((0..events).flat_map(|_| [self.insert(), Action::Run]));
         actions.extend([Action::Run, Action::SavePosition, Action::AcceptPoison(false)]);
+
         for index in 0..length {
             let action = match self.rng.random_range(0..6) {
                 0 | 1 => Action::Resend(pick(&mut self.rng, &self.keys)),
                 2 => Action::RunSink(self.broker()),
-                _ => CHOICES[self.rng.sample(weights)].2(self),
+                _ => self.random_action(weights),
             };
-            actions.extend(
-                (index < idle_from || !matches!(action, Action::Insert(..))).then_some(action),
-            );
+            if index < idle_from || !matches!(action, Action::Insert(..)) {
+                actions.push(action);
+            }
         }
-        actions.extend(self.rng.random_bool(0.5).then_some(Action::CancelResend));
+
+        if self.rng.random_bool(0.5) {
+            actions.push(Action::CancelResend);
+        }
         if self.rng.random_bool(0.5) {
             self.insert_standby_outage(&mut actions);
         }
         actions
     }
 
-    /// The outage begins in the first half of the history, where events are still written.
+    /// Adds an outage of the synchronous standby. It begins in the first half of the history, where events are still written.
     fn insert_standby_outage(&mut self, actions: &mut Vec<Action>) {
         let start = self.rng.random_range(0..actions.len() / 2);
         let end = self.rng.random_range(start..actions.len());
@@ -199,15 +217,19 @@ impl Generator {
         actions.insert(start, Action::LoseStandby);
     }
 
+    /// Mixes random actions with schema refreshes, and with events that need the schema's second version.
     fn schema_changes(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
         self.kinds.extend([Kind::Evolved, pick(&mut self.rng, &[Kind::Evolved, Kind::Oversized])]);
-        let share = pick(&mut self.rng, &[0.02, 0.1, 0.3]);
-        let action = |_| match self.rng.random_bool(share) {
-            true => Action::RefreshSchema,
-            // These expect events to be sent without a refresh.
-            false => Some(CHOICES[self.rng.sample(weights)].2(self))
-                .filter(|it| !matches!(it, Action::Outage(..) | Action::LongOutage(..)))
-                .unwrap_or(Action::Run),
+        let refresh_probability = pick(&mut self.rng, &[0.02, 0.1, 0.3]);
+        let action = |_| {
+            if self.rng.random_bool(refresh_probability) {
+                return Action::RefreshSchema;
+            }
+            match self.random_action(weights) {
+                // These actions expect events to be sent without a refresh.
+                Action::Outage(..) | Action::LongOutage(..) => Action::Run,
+                other => other,
+            }
         };
         (0..length).map(action).collect()
     }
@@ -250,15 +272,27 @@ impl Generator {
         Broker::of(self.topic())
     }
 
+    /// Returns a small index, with which an action selects among its candidates, such as the messages in flight.
     fn nth(&mut self) -> usize {
         self.rng.random_range(0..6)
     }
+}
+
+/// Returns an action's weight in one history: a random multiple of `weight` with the given probability, and otherwise 0.
+pub fn random_weight(rng: &mut SmallRng, weight: u32, probability: f64) -> u32 {
+    let factor: u32 = pick(rng, &[1, 2, 4]);
+    if rng.random_bool(probability) { weight * factor } else { 0 }
 }
 
 pub fn pick<T: Copy>(rng: &mut SmallRng, items: &[T]) -> T {
     items[rng.random_range(0..items.len())]
 }
 
+/// Selects each item with the probability that precedes it.
 pub fn subset<T: Copy>(rng: &mut SmallRng, items: &[(f64, T)]) -> Vec<T> {
-    items.iter().filter(|(share, _)| rng.random_bool(*share)).map(|(_, item)| *item).collect()
+    items
+        .iter()
+        .filter(|(probability, _)| rng.random_bool(*probability))
+        .map(|(_, item)| *item)
+        .collect()
 }

@@ -1,4 +1,8 @@
-//! Decides whether a resend had a reason to list something as incomplete, and which records such an entry excuses.
+//! Checks the list of incomplete keys that a resend stores during the core's simulation.
+//!
+//! An *entry* of that list names one key, or a whole table. A listed key need not end on its newest event, so a relay
+//! could hide bugs by listing too much. This module therefore requires a real cause for every entry, and decides which
+//! messages an entry excuses. Events are identified by their index in commit order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,15 +23,15 @@ use crate::world::World;
 #[derive(Default)]
 pub struct ResendFacts {
     pub was_reconfigured: bool,
-    /// The events whose rows it has read.
+    /// The events whose rows the resend has read.
     read: BTreeSet<usize>,
-    /// The keys that it has begun and that its stored cursor has not passed, with their numbers in that cursor.
+    /// The keys that the resend has begun and its stored cursor has not passed, each with the number that the cursor uses for it.
     open_keys: BTreeMap<Key, i64>,
-    /// How many events were visible when it was requested.
+    /// How many events were visible to queries when the resend was requested.
     earlier_events: usize,
     /// The keys with an event that the router or a sink has rejected.
     rejected_keys: BTreeSet<Key>,
-    /// The topics that were unreachable, refused events or were degraded.
+    /// The topics that were unavailable, rejected events or were degraded.
     failing_topics: BTreeSet<Topic>,
     /// The events that were waiting in the store, or in memory after a rejection.
     waiting_events: BTreeSet<usize>,
@@ -43,7 +47,7 @@ impl ResendFacts {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct AbandonedKey {
     key: Key,
-    /// Identifies the resend, as in a [`Message`].
+    /// The time at which the resend was requested, which identifies it, as in a [`Message`].
     asked_at: Option<Bytes>,
 }
 
@@ -53,6 +57,7 @@ impl World<'_> {
         self.resend_facts.read.insert(id);
         let event = &self.wal.events[id];
         self.resend_facts.open_keys.insert(event.key, row.key);
+        // The router can reject these events.
         if matches!(event.kind, Kind::Oversized | Kind::Evolved) || self.routing.is_unmatched(event)
         {
             self.resend_facts.rejected_keys.insert(event.key);
@@ -121,6 +126,7 @@ impl World<'_> {
         }
         if let Some(cursor) = job.and_then(|job| job.progress.cursor.as_ref()) {
             let open_keys = &mut self.resend_facts.open_keys;
+            // The cursor has passed a key once it is at that key's highest possible place, or at a later key.
             open_keys.retain(|_, number| (*number, i64::MAX) > (cursor.key, cursor.place));
         }
         Ok(())
@@ -166,16 +172,16 @@ impl World<'_> {
         self.resend.job.as_ref().is_some_and(|job| job.is_canceled)
     }
 
-    /// A key is unfinished if it is open, or if one of its rows has not arrived: a second pass can send that row alone.
+    /// Records which keys an entry for the whole table covers. A key is unfinished if it is open, or if one of its rows has not
+    /// arrived, because the resend's second pass could send that row without the later ones.
     fn abandon_unfinished_keys(&mut self, entry: &IncompleteEntry) {
         let asked_at = Some(Bytes::from(entry.asked_at.to_string()));
         let mut keys: Vec<Key> =
             std::mem::take(&mut self.resend_facts.open_keys).into_keys().collect();
         for &id in &self.resend_facts.read {
-            let has_arrived = self
-                .messages
-                .iter()
-                .any(|it| it.event == id && it.topic.is_some() && it.asked_at == asked_at);
+            let has_arrived = self.messages.iter().any(|message| {
+                message.event == id && message.topic.is_some() && message.asked_at == asked_at
+            });
             if !has_arrived {
                 keys.push(self.wal.events[id].key);
             }
@@ -185,14 +191,14 @@ impl World<'_> {
         }
     }
 
-    /// Whether an entry for the whole table stands for the key of this resent message.
+    /// Returns whether an entry for the whole table covers the key of this resent message.
     pub fn is_listed_as_table(&self, message: &Message) -> bool {
         let key = AbandonedKey { key: message.key, asked_at: message.asked_at.clone() };
         self.abandoned_keys.contains(&key)
             && self.resend.incomplete.iter().any(|it| it.key.is_none())
     }
 
-    /// Why a key may end on this message although it has a newer event.
+    /// Returns why a key may end on this message although it has a newer event, or `None` if it may not.
     pub fn excuse_for_last_record(&self, message: &Message) -> Option<Exemption> {
         if !message.is_resent {
             None
@@ -206,14 +212,14 @@ impl World<'_> {
     }
 }
 
-/// An entry without a destination stands for all destinations of its key.
+/// Returns whether the entry lists the message's key and destination. An entry without a destination covers all of them.
 fn names_key_of(entry: &IncompleteEntry, message: &Message) -> bool {
     let topic = message.topic.map(|topic| TOPIC_NAMES[topic]);
     let destination = entry.missing.destination.as_deref();
     listed_key(entry) == Some(message.key) && (destination.is_none() || destination == topic)
 }
 
-/// `None` if the entry stands for the whole table.
+/// Returns the key that the entry lists, or `None` if it lists the whole table.
 fn listed_key(entry: &IncompleteEntry) -> Option<Key> {
     let aggregate_id = entry.key.as_ref()?.parts.last().unwrap();
     Some(aggregate_id.as_ref().unwrap().parse().unwrap())

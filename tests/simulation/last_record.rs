@@ -1,4 +1,8 @@
-//! Each key ends on its newest event, or is listed as incomplete. The webhook deduplicates resent events; the brokers do not.
+//! Checks in the core's simulation that resent events arrive in order, and that each key ends on its newest event unless
+//! it is listed as incomplete (guarantee 18).
+//!
+//! Event IDs ascend in commit order. An event is *abandoned* if its key may continue without it, as after a skip.
+//! It *may be late* if a relay had it in flight when another took over. A message without a topic is a dead letter.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +13,30 @@ use crate::sinks::Message;
 use crate::world::World;
 
 impl World<'_> {
-    /// A webhook discards a resent event that it has processed. The others must arrive in order.
+    /// Checks the order of a resent message, and returns whether its receiver keeps it. Brokers keep every message, but the
+    /// webhook discards an event that the same resend has already delivered.
     pub fn is_processed(&mut self, message: &Message) -> Checked<bool> {
         let id = message.event;
         let key = self.wal.events[message.event].key;
         if !message.is_resent || key == NO_KEY {
             return Ok(true);
         }
+
+        // These are the messages of the same resend, destination and key.
         let earlier = || {
-            self.messages.iter().filter(|it| {
-                it.asked_at == message.asked_at
-                    && it.topic == message.topic
-                    && it.broker == message.broker
-                    && self.wal.events[it.event].key == key
+            self.messages.iter().filter(|other| {
+                other.asked_at == message.asked_at
+                    && other.topic == message.topic
+                    && other.broker == message.broker
+                    && self.wal.events[other.event].key == key
             })
         };
+        // The simulated webhook takes RabbitMQ's place.
         let deduplicates = self.has(Setting::Webhook) && message.broker == Broker::RabbitMq;
         if earlier().any(|it| it.event == id) {
             return Ok(!deduplicates);
         }
+
         // A resumed resend retries a rejected event at a broker, and then repeats the rest of its key.
         let is_retry = !deduplicates
             && (self.facts[id].was_rejected || self.wal.events[id].kind != Kind::Valid);
@@ -39,29 +48,38 @@ impl World<'_> {
         Ok(true)
     }
 
-    /// After the drain.
+    /// Checks each key's last record in each topic, once all faults have ended and the relay is idle.
     pub fn check_last_records(&mut self) -> Checked {
-        let counts = |id: usize| {
+        // A key need not end on an event that was abandoned or discarded, or whose row was deleted where a resend could
+        // not notice that.
+        let is_required = |id: usize| {
             !self.facts[id].is_abandoned
                 && !self.facts[id].is_discarded
                 && !self.resend.unlisted.contains(&id)
                 && !self.resend.deleted.intersection(&self.resend.continued).any(|it| *it == id)
         };
-        let mut keys = BTreeMap::<_, Vec<&Message>>::new();
+
+        let mut by_key_and_topic = BTreeMap::<_, Vec<&Message>>::new();
         for message in self.messages.iter().filter(|it| it.topic.is_some()) {
-            keys.entry((self.wal.events[message.event].key, message.topic))
+            by_key_and_topic
+                .entry((self.wal.events[message.event].key, message.topic))
                 .or_default()
                 .push(message);
         }
-        for ((key, _), messages) in keys {
+
+        for ((key, _), messages) in by_key_and_topic {
             let ids = Vec::from_iter(messages.iter().map(|it| it.event));
-            let newest = ids.iter().copied().filter(|id| counts(*id)).max();
-            // An operator can retry an abandoned event alone.
-            let is_final =
-                |it: &&Message| counts(it.event) || it.is_resent || Some(it.event) > newest;
-            let Some(last) = messages.into_iter().rfind(is_final) else { continue };
+            let newest = ids.iter().copied().filter(|id| is_required(*id)).max();
+            // An operator can retry an old, abandoned event alone, so such a message does not count as the last record.
+            let can_be_last = |message: &&Message| {
+                is_required(message.event)
+                    || message.is_resent
+                    || newest.is_none_or(|newest| message.event > newest)
+            };
+            let Some(last) = messages.into_iter().rfind(can_be_last) else { continue };
             self.coverage.mark_if(Reached::ResendChecked, last.is_resent);
-            if key == NO_KEY || Some(last.event) >= newest {
+
+            if key == NO_KEY || newest.is_none_or(|newest| last.event >= newest) {
                 continue;
             }
             if self.facts[last.event].may_be_late {

@@ -1,4 +1,8 @@
 //! Runs the relay's production core against a simulated source, store and sinks. See `docs/internals/fault-testing.md`.
+//!
+//! A seed determines a *history*: a configuration and a list of actions, such as inserts and faults. A history that
+//! violates a guarantee is shrunk, and printed as a regression test. `SIMULATION_SEED` sets the first seed, and
+//! `SIMULATION_HISTORIES` the number of seeds. If only the seed is set, just that one runs, and a failure prints a trace.
 
 #![cfg(test)]
 
@@ -39,7 +43,7 @@ use self::actions::{Action, History};
 use self::coverage::{Coverage, Situation};
 
 const DEFAULT_HISTORIES: u64 = 1000;
-/// One of this many seeds also runs a history with Kafka's batches.
+/// One in this many seeds also runs a history that models the Kafka producer's batches and sequence numbers.
 const SEEDS_PER_KAFKA_HISTORY: u64 = 6;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
@@ -59,16 +63,19 @@ fn generated_histories_keep_the_guarantees() {
     });
 }
 
-/// The error describes the violation, and the shrunk history that causes it.
+/// Runs a history, and returns the situations that it reached. An error describes the violation and the shrunk history.
 fn run_and_shrink(history: History, is_verbose: bool) -> Result<Coverage, String> {
     world::run(&history).map(|summary| summary.coverage).map_err(|violation| {
         let (history, violation) = shrink::shrink(history, violation);
-        drop(is_verbose.then(|| world::run_verbose(&history)));
+        if is_verbose {
+            // This run only prints the trace.
+            drop(world::run_verbose(&history));
+        }
         format!("{violation}\n{history}")
     })
 }
 
-/// Random histories rarely finish a resend before their first fault.
+/// This test removes the faults from random histories, which otherwise rarely finish a resend before their first fault.
 #[test]
 fn a_resend_without_faults_leaves_nothing_incomplete() {
     let mut resends = 0;
@@ -85,16 +92,19 @@ fn a_resend_without_faults_leaves_nothing_incomplete() {
     assert!(resends >= 50, "only {resends} histories had a resend");
 }
 
-/// Runs the configured seeds on all cores. `run` takes a seed and whether to print a trace, and describes a failure.
+/// Runs the configured seeds on all CPU cores, and asserts that none fails and that they reach every situation.
+/// `run` takes a seed and whether to print a trace. Its error describes the failure.
 fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> + Sync) {
-    let first = setting("SIMULATION_SEED");
-    let count = setting("SIMULATION_HISTORIES").unwrap_or(first.map_or(DEFAULT_HISTORIES, |_| 1));
-    let seeds = (first.unwrap_or(0)..).take(count as usize);
+    let first_seed = setting("SIMULATION_SEED");
+    let default_count = if first_seed.is_some() { 1 } else { DEFAULT_HISTORIES };
+    let count = setting("SIMULATION_HISTORIES").unwrap_or(default_count);
+    let seeds = (first_seed.unwrap_or(0)..).take(count as usize);
     let threads = thread::available_parallelism().map_or(1, usize::from);
-    let run_share = |nth| {
+
+    let run_thread = |thread_index| {
         let mut coverage = Coverage::default();
         let mut failures = BTreeMap::new();
-        for seed in seeds.clone().skip(nth).step_by(threads) {
+        for seed in seeds.clone().skip(thread_index).step_by(threads) {
             match run(seed, count == 1) {
                 Ok(covered) => coverage.add(&covered),
                 Err(failure) => {
@@ -107,10 +117,13 @@ fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> 
         }
         (coverage, failures)
     };
+
     let mut coverage = Coverage::default();
     let mut failures = BTreeMap::new();
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads).map(|nth| scope.spawn(move || run_share(nth))).collect();
+        let workers: Vec<_> = (0..threads)
+            .map(|thread_index| scope.spawn(move || run_thread(thread_index)))
+            .collect();
         for worker in workers {
             let (covered, failed) = worker.join().unwrap();
             coverage.add(&covered);
@@ -134,9 +147,10 @@ fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> 
 fn a_seed_determines_the_trace() {
     let trace = |seed| world::run(&generate::history(seed)).unwrap().trace;
     let traces = move || (0..200).map(trace).collect::<Vec<_>>();
-    // Another thread has other keys for the standard hasher.
-    let there = thread::spawn(traces);
-    let here = traces();
-    assert_eq!(here, there.join().unwrap());
-    assert!(HashSet::<u64>::from_iter(here).len() > 190);
+    // Another thread seeds its hash maps differently, which exposes any dependence on their iteration order.
+    let other_thread = thread::spawn(traces);
+    let own_traces = traces();
+    assert_eq!(own_traces, other_thread.join().unwrap());
+    // A trace is a hash of all that happened, so nearly every seed must give a different one.
+    assert!(HashSet::<u64>::from_iter(own_traces).len() > 190);
 }

@@ -1,4 +1,7 @@
 //! Runs the production tracker and core against a model of PostgreSQL. See `docs/internals/fault-testing.md`.
+//!
+//! A seed determines a *history*: a list of actions, such as inserts, DDL and failovers. A history that violates a
+//! guarantee is shrunk, and printed as a regression test.
 
 mod actions;
 mod generate;
@@ -24,13 +27,19 @@ use self::actions::Action;
 use crate::checks::Violation;
 use crate::shrink::shrink_list;
 
+// These are the values for the parameter `prints_trace` of `world::run`.
+const QUIET: bool = false;
+const VERBOSE: bool = true;
+
 #[test]
 fn generated_histories_publish_only_settled_rows() {
     crate::explore(|seed, is_verbose| {
         let history = generate::history(seed);
-        world::run(&history, false).map(|summary| summary.coverage).map_err(|violation| {
+        world::run(&history, QUIET).map(|summary| summary.coverage).map_err(|violation| {
             let (history, violation) = shrink(history, violation);
-            drop(is_verbose.then(|| world::run(&history, true)));
+            if is_verbose {
+                drop(world::run(&history, VERBOSE));
+            }
             format!("{violation}\nreplay(&{history:?});")
         })
     });
@@ -38,14 +47,16 @@ fn generated_histories_publish_only_settled_rows() {
 
 #[test]
 fn a_seed_determines_the_trace() {
-    let trace = |seed| world::run(&generate::history(seed), false).unwrap().trace;
+    let trace = |seed| world::run(&generate::history(seed), QUIET).unwrap().trace;
     let traces = move || (0..50).map(trace).collect::<Vec<_>>();
-    let there = thread::spawn(traces);
-    let here = traces();
-    assert_eq!(here, there.join().unwrap());
-    assert!(HashSet::<u64>::from_iter(here).len() > 45);
+    // Another thread seeds its hash maps differently, which exposes any dependence on their iteration order.
+    let other_thread = thread::spawn(traces);
+    let own_traces = traces();
+    assert_eq!(own_traces, other_thread.join().unwrap());
+    // A trace is a hash of all that happened, so nearly every seed must give a different one.
+    assert!(HashSet::<u64>::from_iter(own_traces).len() > 45);
 }
 
 fn shrink(history: Vec<Action>, violation: Violation) -> (Vec<Action>, Violation) {
-    shrink_list(history, violation, |actions| world::run(actions, false).err())
+    shrink_list(history, violation, |actions| world::run(actions, QUIET).err())
 }

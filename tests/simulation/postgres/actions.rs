@@ -1,14 +1,18 @@
-//! A history is a list of actions. One that does not apply does nothing, so any subsequence is a history too.
+//! Defines the actions of the PostgreSQL simulation. A list of them is a *history*.
+//!
+//! An action that does not apply does nothing, so a failing history can be shrunk by removing any of its actions.
+//! A *check* is one round of the queries with which the guard verifies the publication and stores progress.
 
 use crate::actions::Key;
 
+/// The outbox tables of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TableId {
-    /// Listed by name, with an identity and an `xid` column.
+    /// This table is configured by name, and has an identity column and an `xid` column.
     Orders,
-    /// Listed by name, with neither column, so it cannot be backfilled automatically.
+    /// This table is configured by name, but has neither of those columns, so it cannot be backfilled automatically.
     Legacy,
-    /// Like `Orders`, but matches a pattern and does not exist at first.
+    /// This table has the columns of `Orders`, but matches a configured pattern and does not exist at first.
     Tenant,
 }
 
@@ -18,6 +22,7 @@ impl TableId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowKind {
+    /// The row is an ordinary event.
     Event,
     /// The broker rejects it until [`Action::AcceptPoison`], so its key is parked.
     Poison,
@@ -31,12 +36,13 @@ pub enum RowKind {
 pub type Connection = usize;
 pub const CONNECTIONS: usize = 3;
 
-/// A `usize` without further explanation selects among the candidates, modulo their number.
+/// One step of the application, the server, an operator or the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Inserts in the connection's transaction, unless another one has locked the key.
     Insert(Connection, TableId, Key, RowKind),
-    /// Writes enough unrelated rows for a streamed block. A history with this action has `large_transactions: stream`.
+    /// Writes so many unrelated rows that pgoutput streams the transaction before its commit. A history with this action
+    /// has `large_transactions: stream`.
     Bulk(Connection),
     /// Another client advances the slot to the end of the WAL during the reader's next reconnect.
     MoveSlotAtReconnect,
@@ -46,8 +52,9 @@ pub enum Action {
     Rollback(Connection),
     /// Inserts in a transaction of its own.
     Write(TableId, Key, RowKind),
+    /// Deletes the visible row with this index, modulo their number. It counts backwards from the last table's newest row.
     Delete(usize),
-    /// A transaction on another table.
+    /// Commits a transaction that touches no outbox table.
     Unrelated,
 
     /// Adds the table to the publication. `Tenant` is created first.
@@ -55,21 +62,22 @@ pub enum Action {
     Unpublish(TableId),
     /// Creates `Tenant` without publishing it.
     CreateTenant,
-    /// Repeating either of these undoes it.
+    /// Renames the table, or restores its name. `Legacy` is never renamed.
     Rename(TableId),
+    /// Renames a required column, or restores its name.
     RenameColumn(TableId),
     /// Gives every row a new `xmin`.
     Rewrite(TableId),
 
     /// The server crashes, and the slot loses this many of its updates.
     CrashServer(usize),
-    /// Promotes a standby that lacks this many WAL records, with or without the slot.
+    /// Promotes a standby that lacks this many WAL records. The flag says whether it has the slot.
     Failover(usize, bool),
     /// Restores a dump into a new server, whose transaction IDs are lower.
     Restore,
     /// Another client drops the slot and creates it again.
     ReplaceSlot,
-    /// PostgreSQL invalidates the slot, and a replica recovers it.
+    /// PostgreSQL invalidates the slot, and another relay instance recovers from that.
     InvalidateSlot,
 
     /// Restarts the relay with `Legacy` removed from its configuration, or added again.
@@ -78,10 +86,11 @@ pub enum Action {
     FollowRename,
     /// Restarts the relay with `mode: table`. It switches back as soon as it has dropped the slot.
     SwitchToPolling,
+    /// An operator runs `pgoutbox recover`, which requests a backfill of every pinned table.
     Recover,
     /// Restarts the relay as a release without receipts, or as this one again.
     ToggleReceipts,
-    /// The next write of receipts fails for good.
+    /// The next write of receipts fails permanently.
     FailReceipts,
 
     /// The reader takes up to this many messages, or a backfill reads a page.
@@ -92,26 +101,31 @@ pub enum Action {
     Query(Execution),
     /// The guard completes a check, if one is due.
     Check,
-    /// The same, but it stops before a write, which a later action then runs.
+    /// The guard runs a check, but stops before it writes the state. A later action runs that write.
     CheckUntilWrite,
     /// Each survey takes a step.
     Survey,
+    /// The broker answers every message in flight.
     RunSink,
+    /// The store executes and answers its pending jobs.
     RunStore,
-    /// All of the above, repeatedly.
+    /// Lets the reader, the sink, the store, the surveys and the guard work for three rounds.
     Run,
-    /// The standby receives the whole WAL, and the store tells the core, however far the stream has come.
+    /// The standby receives the whole WAL, and the store reports that to the core, even if the stream is behind.
     ReportDurable,
     /// Advances the clock by this many milliseconds.
     Wait(u64),
+    /// Sets whether the broker accepts rows of the kind `Poison`.
     AcceptPoison(bool),
+    /// The relay loses its connection to the source.
     LoseSource,
     Stop,
     Crash,
-    /// Ends all faults, and follows the relay's advice.
+    /// Ends all faults, and repairs the tables, the publication and the configuration, as an operator would.
     Heal,
 }
 
+/// The outcome of one of the guard's queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
     Complete,

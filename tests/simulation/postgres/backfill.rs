@@ -1,4 +1,8 @@
-//! Plays the poller's part in a backfill: reads pages, and stores each cursor once its page is settled.
+//! Models a backfill for the PostgreSQL simulation: reads pages of rows, and stores each page's cursor once it is settled.
+//!
+//! Production does much of this in SQL, which the functions here imitate. A row's ID is also the value of its order
+//! column. A table's *target* is the range of rows that a survey has chosen for its backfill. A *copy* is a parked event
+//! whose row the backfill will read again, and a *queue* is the parked events of one key.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -20,6 +24,7 @@ use super::world::{Process, World};
 use crate::store::MemoryStore;
 
 pub struct Backfill {
+    /// The position up to which the core has settled the events.
     pub confirmed: Position,
     /// All pages are settled and stored.
     pub is_complete: bool,
@@ -27,11 +32,13 @@ pub struct Backfill {
     pub has_failed: bool,
     config: Rc<Config>,
     catalog: Catalog,
+    /// Detects that another session has taken over, or that the server has restarted.
     fence: Fence,
-    /// What holds once every page is settled.
+    /// The state that will be stored once every page read so far is settled.
     state: State,
+    /// The position after the last row that was read.
     position: Position,
-    /// The unwritten pages: their end, the state after them, and their digests.
+    /// The pages whose cursor is not stored yet. Each has its end position, the state after it, and its events' digests.
     pages: VecDeque<(Position, State, Vec<u64>)>,
     /// The events that were parked when the backfill began, by the OID of their table.
     copies: BTreeMap<u32, CopyFilter>,
@@ -55,11 +62,14 @@ impl Backfill {
         }
     }
 
+    /// Reads the next page, as one transaction for the core. `limit` bounds its rows only if the table has an order column.
+    /// Returns nothing if no table is left, or after a failure.
     pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
         let current = self.state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
-        let ready = self.catalog.tables.values().filter_map(|it| {
-            Some((it, self.state.target(self.config.source.postgres().unwrap(), it)?))
+        let ready = self.catalog.tables.values().filter_map(|table| {
+            Some((table, self.state.target(self.config.source.postgres().unwrap(), table)?))
         });
+        // Continue with the cursor's table, or else begin the first one that has a target.
         let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
         else {
             return Vec::new();
@@ -68,13 +78,17 @@ impl Backfill {
         let id = TableId::of(table.oid);
         let target = target.clone();
         let table = Arc::clone(table);
+
         let definition = world.server.data.tables[id as usize];
-        self.has_failed |= !self.fence.holds(&world.server)
-            || definition.lacks_column
-            || id.describe(definition).name != table.name;
+        let has_table_changed =
+            definition.lacks_column || id.describe(definition).name != table.name;
+        if !self.fence.holds(&world.server) || has_table_changed {
+            self.has_failed = true;
+        }
         if self.has_failed {
             return Vec::new();
         }
+
         let mut rows = if target.repeats_keys {
             with_rest_of_keys(&world.server, &self.state, id)
         } else {
@@ -87,22 +101,32 @@ impl Backfill {
             // The physical order is arbitrary.
             rows.reverse();
             let is_requested = self.state.pin_of(oid).unwrap().repair == Repair::Requested;
-            rows.iter().for_each(|row| world.facts[*row].is_unordered |= is_requested);
-        }
-        match rows.get(limit - 1).filter(|_| id.is_ordered()) {
-            Some(last) => {
-                let phase = Phase::Ordered;
-                let after = Some(*last as i128);
-                self.state.checkpoint.backfill =
-                    Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
+            // An operator who requests such a backfill accepts that.
+            if is_requested {
+                for row in &rows {
+                    world.facts[*row].is_unordered = true;
+                }
             }
-            None => self.state.backfilled(oid, &target.progress),
         }
+
+        // A full page of an ordered table moves the cursor. Any other page completes the table.
+        if let Some(last) = rows.get(limit - 1)
+            && id.is_ordered()
+        {
+            let phase = Phase::Ordered;
+            let after = Some(*last as i128);
+            self.state.checkpoint.backfill =
+                Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
+        } else {
+            self.state.backfilled(oid, &target.progress);
+        }
+
         let copies = self.copies.entry(oid).or_default();
         let ordering = table.ordering();
         rows.retain(|row| copies.should_send(&world.server.event(*row, &table), &ordering));
         world.print(("backfilled", &rows, self.position));
         world.coverage.mark_if(Reached::Backfilled, !rows.is_empty());
+
         let first = self.position.next_row();
         let events = rows.iter().map(|row| world.server.event(*row, &table));
         let events: Vec<_> = events.collect();
@@ -113,6 +137,7 @@ impl Backfill {
             self.state.clone(),
             events.iter().map(digest).collect(),
         ));
+
         let transaction =
             Transaction { xid: 0, commit_lsn: first.commit_lsn, commit_time_micros: 0 };
         let events = events.into_iter().map(Change::Event);
@@ -125,12 +150,15 @@ impl Backfill {
 
     /// Stores the state after the last settled page.
     pub fn flush(&mut self, world: &mut World<'_>, process: &mut Process) {
-        self.has_failed |= !self.fence.holds(&world.server);
+        if !self.fence.holds(&world.server) {
+            self.has_failed = true;
+        }
         while let Some((_, mut state, digests)) =
             self.pages.pop_front_if(|(end, ..)| *end <= self.confirmed && !self.has_failed)
         {
+            // The digests let a later streaming session recognize the events that were backfilled.
             process.overlap.extend(digests);
-            // The poller applies its changes to the stored state.
+            // Production applies only its changes to the stored state, so audit exemptions stored meanwhile must survive.
             for (oid, stored) in &world.server.data.state.registry.tables {
                 state.edit(*oid, |entry| entry.exemptions.clone_from(&stored.exemptions));
             }
@@ -163,28 +191,33 @@ fn copies(server: &Server, table: TableId) -> CopyFilter {
     filter
 }
 
-/// `State::pending`, which is SQL.
+/// Returns the table's unprocessed rows that the backfill has yet to read.
 fn pending(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
     after_cursor(server.unsent(table, &state.progress(table.oid())), state, table)
 }
 
-/// `State::to_backfill`, which is SQL.
+/// Returns the table's unprocessed rows and all later rows of their keys, as far as the backfill has yet to read them.
 fn with_rest_of_keys(server: &Server, state: &State, table: TableId) -> Vec<RowId> {
-    let unsent = server.unsent(table, &state.progress(table.oid()));
+    let unprocessed = server.unsent(table, &state.progress(table.oid()));
+    // Empty progress selects every row.
     let mut rows = server.unsent(table, &Progress::default());
     rows.retain(|row| {
-        unsent.iter().any(|it| it <= row && server.rows[*it].key == server.rows[*row].key)
+        unprocessed
+            .iter()
+            .any(|earlier| earlier <= row && server.rows[*earlier].key == server.rows[*row].key)
     });
     after_cursor(rows, state, table)
 }
 
 fn after_cursor(mut rows: Vec<RowId>, state: &State, table: TableId) -> Vec<RowId> {
     let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid());
-    rows.retain(|row| cursor.is_none_or(|it| it.after < Some(*row as i128)));
+    if let Some(last_read) = cursor.and_then(|cursor| cursor.after) {
+        rows.retain(|row| (*row as i128) > last_read);
+    }
     rows
 }
 
-/// `ParkingHolder::release_copies`, which is SQL: removes the tail of each queue if a backfill will read its rows.
+/// Removes the copies at the end of each queue from the store, because the backfill will read their rows again.
 pub fn release_copies(
     world: &mut World<'_>,
     store: &mut MemoryStore,
@@ -201,15 +234,20 @@ pub fn release_copies(
     let mut will_be_read = pending(&world.server, state, id);
     will_be_read
         .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));
-    let mut ended = Vec::new();
+
+    // Go from the newest event to the oldest. An event that neither the backfill nor the slot will deliver again must
+    // stay, and so must the earlier events of its key.
+    let mut finished_keys = Vec::new();
     let mut released = Vec::new();
-    for event in store.rows.values().rev().filter(|it| world.server.rows[row_id(it)].table == id) {
+    for event in
+        store.rows.values().rev().filter(|event| world.server.rows[row_id(event)].table == id)
+    {
         let is_copy = will_be_read.contains(&row_id(event));
-        if is_copy && !ended.contains(&&event.key) {
+        if is_copy && !finished_keys.contains(&&event.key) {
             world.facts[row_id(event)].is_only_in_table = true;
             released.push(event.place);
         } else if !is_copy && event.place.commit_lsn < state.checkpoint.position {
-            ended.push(&event.key);
+            finished_keys.push(&event.key);
         }
     }
     world.coverage.mark_if(Reached::CopyReleased, !released.is_empty());

@@ -1,4 +1,7 @@
-//! The rules of `docs/internals/design.md`, judged by what the server and the broker have.
+//! Checks the guarantees in the PostgreSQL simulation, by comparing the model's rows and stored state with the deliveries.
+//!
+//! `ensure!` takes the kind of violation, the condition that must hold, and a message. Row IDs ascend in insertion
+//! order, and the server lists each row as its ID and its `xmin`.
 
 use pgoutbox::internals::parked::{Fate, ParkedEvent};
 
@@ -8,18 +11,38 @@ use super::world::World;
 use crate::checks::{Checked, ensure};
 use crate::coverage::situations;
 
+// The generated histories must reach each of these situations, which become the enum `Reached`.
 situations! {
-    Backfilled, BackfillResumed, BackfillParked, CopyReleased, Overlap, Rejoined, Recovered, NewSlot, ReplacedSlot, Drain,
-    Gap, Held, Renamed, Tagged, Fenced, UncertainWrite, LaggingFailover, Resumed, CleanStop, BlockedSurvey,
-    DiscardedReceipts, CarriedReceipts, DiscardedLarge, FellBack, ReturnedToProtocol2, InvalidatedSlot,
+    // A backfill read rows, resumed from a stored cursor, or parked events.
+    Backfilled, BackfillResumed, BackfillParked,
+    // A parked event was removed because a backfill reads its row, or the slot repeated a backfilled event.
+    CopyReleased, Overlap,
+    // The table without an order column was unpinned while streaming, or an operator ran `recover`.
+    Rejoined, Recovered,
+    // The relay created a slot, found its slot replaced, or drained it before polling.
+    NewSlot, ReplacedSlot, Drain,
+    // The publication did not cover a table, a pinned table's row had to wait, or a session found a table renamed.
+    Gap, Held, Renamed,
+    // The relay confirmed an unaligned position, which shows that the position is not in the stored state.
+    Tagged,
+    // The source failed or was fenced, a state write had an unknown outcome, or a failover lost commits.
+    Fenced, UncertainWrite, LaggingFailover,
+    // A stream resumed from a position in memory, or stored its final checkpoint, or a survey waited for writers.
+    Resumed, CleanStop, BlockedSurvey,
+    // Receipts could not be written, or a session lost its source before they were.
+    DiscardedReceipts, CarriedReceipts,
+    // The reader discarded a large transaction without events, fell back to pgoutput protocol 1, or returned to 2.
+    DiscardedLarge, FellBack, ReturnedToProtocol2,
+    InvalidatedSlot,
 }
 
+/// What the simulation knows about one row.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RowFacts {
     pub is_delivered: bool,
-    /// The slot will not bring it, through no fault of the relay.
+    /// The slot will not deliver the row, through no fault of the relay.
     pub is_only_in_table: bool,
-    /// No guarantee orders it: it was deleted early, or was in a gap of a table without an order column.
+    /// The row's order is not guaranteed, because it was deleted early, or was in a gap of a table without an order column.
     pub is_unordered: bool,
 }
 
@@ -28,12 +51,17 @@ pub fn row_id(event: &ParkedEvent) -> RowId {
 }
 
 impl World<'_> {
-    /// No row counts as published before it is settled, and the audit raises no false alarm.
+    /// Checks that no row counts as processed before it is settled, and that the audit raises no false alarm.
     pub fn check_published(&self) -> Checked {
         let server = &self.server;
         let state = self.stored_state();
         let is_parked = |id| {
-            server.data.parked.rows.values().any(|it| it.fate == Fate::Parked && row_id(it) == id)
+            server
+                .data
+                .parked
+                .rows
+                .values()
+                .any(|event| event.fate == Fate::Parked && row_id(event) == id)
         };
         for table in TableId::ALL {
             let progress = state.progress(table.oid());
@@ -44,10 +72,11 @@ impl World<'_> {
                     continue;
                 }
                 let is_delivered = self.facts[id].is_delivered;
-                let is_kept = self.lacks_receipt(&state, row);
+                // Retention keeps a row whose receipt is missing, and the audit reports it.
+                let lacks_receipt = self.lacks_receipt(&state, row);
                 ensure!(
                     Deleted,
-                    is_delivered || is_kept,
+                    is_delivered || lacks_receipt,
                     "row {id} of {table:?} is not settled, but retention may delete it"
                 );
                 ensure!(
@@ -57,11 +86,12 @@ impl World<'_> {
                 );
                 ensure!(
                     Receipt,
-                    !is_kept,
+                    !lacks_receipt,
                     "row {id} of {table:?} is delivered, but the audit reports it"
                 );
             }
         }
+
         ensure!(
             Duplicate,
             self.was_slot_disturbed || state.checkpoint.replaced_at.is_none(),
@@ -70,7 +100,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The broker has stored the event.
+    /// Records that the broker has stored the row's event, and checks that its first delivery is in order.
     pub fn observe_delivery(&mut self, id: RowId) -> Checked {
         self.trace(("delivered", id));
         let rows = &self.server.rows;
@@ -85,25 +115,28 @@ impl World<'_> {
             overtook.is_none() || self.facts[id].is_delivered || !is_ordered(id),
             "row {overtook:?} has overtaken row {id}"
         );
+
         self.facts[id].is_delivered = true;
         self.last_records.insert((rows[id].table.oid(), rows[id].key), id);
         Ok(())
     }
 
-    /// Once the relay is idle, every event is delivered and every row may be deleted.
+    /// Checks, once the relay is idle, that every event is delivered and every row counts as processed.
     pub fn check_complete(&self) -> Checked {
         let server = &self.server;
+        // A deleted row must be delivered too, provided that the slot has it.
         let from_slot =
             |id: &RowId| server.rows[*id].is_streamed() && !self.facts[*id].is_only_in_table;
-        let owed = server
+        let expected = server
             .data
             .rows
             .iter()
             .map(|(id, _)| *id)
             .chain(server.data.deleted.iter().copied().filter(from_slot));
-        for id in owed.filter(|id| server.rows[*id].kind != RowKind::Filtered) {
+        for id in expected.filter(|id| server.rows[*id].kind != RowKind::Filtered) {
             ensure!(Delivery, self.facts[id].is_delivered, "row {id} is lost");
         }
+
         for table in TableId::ALL {
             let progress = server.data.state.progress(table.oid());
             let left = server.visible(table).find(|row| !server.is_published(&progress, *row));
@@ -112,7 +145,8 @@ impl World<'_> {
         self.check_last_records()
     }
 
-    /// Each key ends on its newest event. A receiver that deduplicates sees only the first deliveries, whose order is checked above.
+    /// Checks that each key ends on its newest event, duplicates included. A receiver that deduplicates sees only the first
+    /// deliveries, whose order [`Self::observe_delivery`] checks.
     fn check_last_records(&self) -> Checked {
         let rows = &self.server.rows;
         let data = &self.server.data;
@@ -120,11 +154,11 @@ impl World<'_> {
             let table = rows[last].table;
             let key = rows[last].key;
             let is_committed =
-                data.deleted.contains(&last) || data.rows.iter().any(|it| it.0 == last);
+                data.deleted.contains(&last) || data.rows.iter().any(|(id, _)| *id == last);
             let is_ordered = |id: RowId| table.is_ordered() || !self.facts[id].is_unordered;
-            // A failover can lose the record that a backfill must be repeated.
+            // A failover can lose the stored note that a backfill must be repeated, which excuses rows that the slot lacks.
             let was_forgotten = |id: RowId| self.has_lost_commits && !rows[id].is_streamed();
-            let newer = self.server.visible(table).map(|it| it.0).find(|&id| {
+            let newer = self.server.visible(table).map(|(id, _)| id).find(|&id| {
                 id > last
                     && rows[id].key == key
                     && self.facts[id].is_delivered

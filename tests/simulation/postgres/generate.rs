@@ -1,12 +1,15 @@
-//! Turns a seed into a history, with a random subset of the faults.
+//! Turns a seed into a *history* for the PostgreSQL simulation, which is a list of actions.
+//!
+//! Each history enables only a random subset of the faults, so that some reach states that take many undisturbed steps.
 
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::actions::{Action, CONNECTIONS, Execution, RowKind, TableId};
-use crate::generate::{pick, subset};
+use crate::generate::{pick, random_weight, subset};
 
+/// Draws the actions of one history from its tables, keys and kinds of row. A repeated entry is more likely.
 struct Generator {
     rng: SmallRng,
     tables: Vec<TableId>,
@@ -14,7 +17,7 @@ struct Generator {
     kinds: Vec<RowKind>,
 }
 
-/// An action's weight, the share of histories that have it, and its constructor.
+/// An action's relative weight, the probability that a history enables it, and its constructor.
 type Choice = (u32, f64, fn(&mut Generator) -> Action);
 
 const CHOICES: &[Choice] = &[
@@ -65,10 +68,11 @@ const CHOICES: &[Choice] = &[
 
 pub fn history(seed: u64) -> Vec<Action> {
     let mut rng = SmallRng::seed_from_u64(seed);
+    // Each unusual kind of row comes with the probability that a history has it.
     let kinds = [(0.35, RowKind::Poison), (0.3, RowKind::Filtered), (0.2, RowKind::WithoutXid)];
-    let weights = CHOICES.iter().map(|(weight, share, _)| {
-        weight * pick(&mut rng, &[1, 2, 4]) * u32::from(rng.random_bool(*share))
-    });
+    let weights = CHOICES
+        .iter()
+        .map(|(weight, probability, _)| random_weight(&mut rng, *weight, *probability));
     let weights = WeightedIndex::new(weights).unwrap();
     let length = rng.random_range(20..160);
     let mut generator = Generator {
@@ -77,25 +81,28 @@ pub fn history(seed: u64) -> Vec<Action> {
         kinds: [subset(&mut rng, &kinds), vec![RowKind::Event; 2]].concat(),
         rng,
     };
+
     let mut actions = Vec::new();
-    let gaps = pick(&mut generator.rng, &[0.0, 0.01, 0.04]);
-    // The script is interleaved with random actions.
+    let gap_probability = pick(&mut generator.rng, &[0.0, 0.01, 0.04]);
+    // These are the remaining actions of a scripted gap, last first. They are interleaved with random actions.
     let mut script = Vec::new();
     while actions.len() < length {
-        if script.is_empty() && generator.rng.random_bool(gaps) {
+        if script.is_empty() && generator.rng.random_bool(gap_probability) {
             script = generator.gap();
             script.reverse();
         }
-        let scripted = script.pop_if(|_| generator.rng.random_bool(0.7));
-        actions.push(
-            scripted.unwrap_or_else(|| CHOICES[generator.rng.sample(&weights)].2(&mut generator)),
-        );
+        if !script.is_empty() && generator.rng.random_bool(0.7) {
+            actions.push(script.pop().unwrap());
+        } else {
+            let (_, _, construct) = CHOICES[generator.rng.sample(&weights)];
+            actions.push(construct(&mut generator));
+        }
     }
     actions
 }
 
 impl Generator {
-    /// A publication gap, and the steps up to the first page of its backfill, which chance alone seldom reaches.
+    /// Returns a script that causes a gap and backfills its first page, which random actions seldom achieve.
     fn gap(&mut self) -> Vec<Action> {
         use Action::*;
         let table = self.table();
@@ -103,6 +110,7 @@ impl Generator {
             |count| (0..count).map(|_| Write(table, self.key(), self.kind())).collect::<Vec<_>>();
         let missed = writes(2);
         let streamed = writes(1);
+        // The guard detects the gap, has it surveyed, and ends the session. The waits, in milliseconds, make its checks due.
         let survey = [Read(50), Wait(300), Check, Survey, Survey, Wait(2500), Check, Wait(10)];
         [
             &[Unpublish(table)],
