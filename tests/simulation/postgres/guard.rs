@@ -1,4 +1,6 @@
-//! Plays the guard's part: drives the production tracker, and answers its queries from the model.
+//! Replaces the WAL guard in the PostgreSQL simulation: drives the production tracker, and answers its queries from the model.
+//!
+//! A *check* is one round of the tracker's queries. They run one at a time, so that a fault can occur between any two.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,24 +20,28 @@ use super::server::{Change, Server};
 use super::surveys::Surveys;
 use super::world::World;
 
-/// What a session's writes are conditional on.
+/// The conditions under which a session may write: no other session has taken over, and the server has not restarted.
 #[derive(Clone)]
 pub struct Fence {
+    /// The fencing epoch, which every takeover of the stored state increments.
     pub epoch: u32,
     pub incarnation: Incarnation,
 }
 
 pub struct Guard {
+    /// What the reader has reported. The tracker gets it with every step.
     pub report: StreamReport,
+    /// The position that the core has confirmed.
     pub confirmed: Lsn,
     pub permit: Arc<Permit>,
     pub effects: Effects,
     tracker: Tracker,
     surveys: Surveys,
     fence: Fence,
+    /// The transactions in which this session wrote its state.
     own_transactions: OwnTransactions,
     is_connected: bool,
-    /// The guard takes requests only between checks.
+    /// The reader's or a survey's request for a check, which waits until the current check has ended.
     request: Option<Urgency>,
 }
 
@@ -53,6 +59,7 @@ pub fn snapshot(world: &World<'_>) -> WalSnapshot {
 }
 
 impl Guard {
+    /// Creates the guard of a session. `drain` is set if the session only streams up to that point, before it switches to polling.
     pub fn new(
         world: &World<'_>,
         fence: Fence,
@@ -61,9 +68,12 @@ impl Guard {
     ) -> Self {
         let mut source = world.settings.config().source.postgres().unwrap().clone();
         let interval = Duration::from_secs(10);
-        source.streams_large_transactions &= drain.is_none();
+        if drain.is_some() {
+            source.streams_large_transactions = false;
+        }
         let protocol = if source.streams_large_transactions { Protocol::V2 } else { Protocol::V1 };
         let config = TrackerConfig { source, role: "relay".to_owned(), interval, drain };
+
         let mut guard = Self {
             report: StreamReport { protocol, ..StreamReport::default() },
             confirmed: Lsn::ZERO,
@@ -80,10 +90,14 @@ impl Guard {
         guard
     }
 
+    /// Requests a check, unless `urgency` is `None`. Of several requests, the most urgent one counts.
     pub fn request(&mut self, urgency: Option<Urgency>) {
-        self.request = self.request.max(urgency);
+        if let Some(urgency) = urgency {
+            self.request = Some(self.request.map_or(urgency, |earlier| earlier.max(urgency)));
+        }
     }
 
+    /// Gives the tracker the confirmed position, the reader's report and `input`, and keeps any new permit.
     pub fn step(&mut self, world: &World<'_>, input: Input) {
         for input in [Input::Confirmed(self.confirmed), Input::Report(self.report.take()), input] {
             self.tracker.step(world.now.instant, input, &mut self.effects);
@@ -95,24 +109,27 @@ impl Guard {
 
     /// Passes on a request for a check, unless one is in progress.
     pub fn listen(&mut self, world: &World<'_>) {
-        if let Some(urgency) =
-            self.request.take_if(|_| self.is_connected && self.effects.query.is_none())
+        if self.is_connected
+            && self.effects.query.is_none()
+            && let Some(urgency) = self.request.take()
         {
             self.step(world, Input::CheckRequested(urgency));
         }
     }
 
-    /// Starts a check if one is due, and runs one query. Returns whether the check continues.
+    /// Starts a check if one is due, and runs one query with the outcome `execution`. Returns whether the check continues.
     pub fn query(&mut self, world: &mut World<'_>, execution: Execution) -> bool {
         if self.permit.fenced.is_some() {
             return false;
         }
-        if !std::mem::replace(&mut self.is_connected, true) {
+        if !self.is_connected {
+            self.is_connected = true;
             self.step(world, Input::Connected);
         } else if self.effects.query.is_none() {
             self.listen(world);
             self.step(world, Input::Tick);
         }
+
         let is_write = self.is_writing();
         let Some(query) = self.effects.query.take() else { return false };
         world
@@ -124,16 +141,19 @@ impl Guard {
             Execution::Uncertain => self.execute(world, query).and(Err(lost())),
             Execution::Failed => Err(lost()),
         };
+
         self.is_connected = result.is_ok();
         self.step(world, result.map_or_else(Input::Failed, Input::Response));
         world.coverage.mark_if(Reached::Gap, self.permit.gap.is_some());
         self.effects.query.is_some()
     }
 
+    /// Returns whether the next query writes the stored state.
     pub fn is_writing(&self) -> bool {
         matches!(self.effects.query, Some(Query::Write(_)))
     }
 
+    /// Advances each running survey by a step, and requests a check to collect the outcomes.
     pub fn survey(&mut self, world: &mut World<'_>) {
         let is_same_server = self.fence.incarnation == world.server.incarnation();
         if self.surveys.step(world, is_same_server) {
@@ -141,6 +161,7 @@ impl Guard {
         }
     }
 
+    /// Makes the tracker begin its final check, at the end of a session.
     pub fn close(&mut self, world: &World<'_>) {
         self.is_connected = true;
         self.step(world, Input::Close);
@@ -167,6 +188,7 @@ impl Guard {
                 Response::Coverage((!settings.is_covered(&server.data.tables)).then(gap))
             }
             Query::Write(change) => {
+                // This table cannot be backfilled automatically, so the simulation counts how often streaming unpins it.
                 let legacy = TableId::Legacy.oid();
                 let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
@@ -181,6 +203,7 @@ impl Guard {
                     &state.checkpoint.progress,
                     state.checkpoint.position,
                 ));
+
                 let xid = world.server.execute(Change::State(state.clone(), self.fence.epoch));
                 self.own_transactions.remember(xid);
                 Response::Written { state, own_transactions: self.own_transactions.clone() }

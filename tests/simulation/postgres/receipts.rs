@@ -1,4 +1,7 @@
-//! Plays the backend's and the audit's part for receipts. A row's creation time is its ID.
+//! Models receipts and their audit for the PostgreSQL simulation.
+//!
+//! If a write of receipts fails permanently, the relay *discards* them, and must exempt their rows from the audit.
+//! In the model, a row's creation time in microseconds is its ID.
 
 use std::rc::Rc;
 
@@ -14,19 +17,22 @@ use crate::checks::{Checked, ensure};
 use crate::store::{MemoryStore, receipt_key};
 
 impl World<'_> {
-    /// At the start of a session.
+    /// Records in `state`, at the start of a session, whether and from when rows need receipts.
     pub fn prepare_receipts(&self, state: &mut State) {
         if !self.stores_receipts {
-            return state.expect_no_receipts();
+            state.expect_no_receipts();
+            return;
         }
         let timeline = (state.checkpoint.source == Source::Slot).then_some(self.server.timeline);
         state.expect_receipts(self.horizon(), timeline, &self.catalog(state));
     }
 
+    /// Returns a receipt horizon that lies after all rows committed so far.
     fn horizon(&self) -> Horizon {
         Horizon { xid: self.server.progress().snapshot.xmax, time: created(self.server.rows.len()) }
     }
 
+    /// Checks that each receipt belongs to a delivered row. Then stores the receipts, or discards them if this write is to fail.
     pub fn store_receipts(&mut self, batches: &[ReceiptBatch]) -> Checked {
         if batches.is_empty() {
             return Ok(());
@@ -40,19 +46,21 @@ impl World<'_> {
                 "an undelivered row has a receipt"
             );
         }
+
         if std::mem::take(&mut self.fails_receipts) {
             self.discarded.add(ReceiptLoss::at(LossCause::WriteFailure, self.now.wall), batches);
             self.has_discarded = true;
             self.coverage.mark(Reached::DiscardedReceipts);
             return Ok(());
         }
+
         let mut store = MemoryStore::clone(&self.server.data.parked);
         store.record(batches);
         self.server.execute(Change::Parked(Rc::new(store)));
         Ok(())
     }
 
-    /// `Owner::update`: completes the state that is about to be written.
+    /// Adds the exemptions for discarded receipts to the state that is about to be written, as every write in production does.
     pub fn add_exemptions(&self, next: &mut State) {
         let pending = self.discarded.pending();
         let stored = &self.server.data.state;
@@ -60,14 +68,16 @@ impl World<'_> {
         self.discarded.remove(&pending);
     }
 
-    /// `ReceiptWriter::before_removal`.
+    /// Exempts the parked events at `places` from the audit before they are removed, if this process has discarded receipts.
     pub fn exempt_parked(&mut self, places: &[Place]) {
         if !self.has_discarded {
             return;
         }
         let mut state = self.server.data.state.clone();
         let loss = ReceiptLoss::at(LossCause::WriteFailure, self.now.wall);
-        for id in places.iter().filter_map(|it| self.server.data.parked.rows.get(it)).map(row_id) {
+        for id in
+            places.iter().filter_map(|place| self.server.data.parked.rows.get(place)).map(row_id)
+        {
             state.exempt_parked(
                 self.server.rows[id].table.oid(),
                 loss,
@@ -78,25 +88,31 @@ impl World<'_> {
         self.server.execute(Change::State(state, self.server.data.epoch));
     }
 
-    /// `State::needs_receipt`, which is SQL, for a row without a receipt.
+    /// Returns whether the row needs a receipt but has none, so that the audit would report it. This models the audit's SQL.
     pub fn lacks_receipt(&self, state: &State, (id, xmin): (RowId, u64)) -> bool {
         let server = &self.server;
         let table = self.server.rows[id].table;
-        let is_later = |horizon: Horizon| {
+        // A horizon whose transaction ID lies in the future is judged by its time alone.
+        let is_after_horizon = |horizon: Horizon| {
             created(id) >= horizon.time
                 && (xmin >= horizon.xid || server.progress().snapshot.xmax < horizon.xid)
         };
-        let exempts = |it: &Exemption| {
-            !it.after.as_ref().is_some_and(|after| server.is_published(after, (id, xmin)))
-                && !it.before.is_some_and(is_later)
-                && it.created.as_ref().is_none_or(|ranges| {
-                    ranges.iter().any(|(a, b)| (*a..=*b).contains(&created(id)))
-                })
+        let exempts = |exemption: &Exemption| {
+            let precedes_loss = exemption
+                .after
+                .as_ref()
+                .is_some_and(|progress| server.is_published(progress, (id, xmin)));
+            let follows_loss = exemption.before.is_some_and(is_after_horizon);
+            let matches_creation_time = exemption.created.as_ref().is_none_or(|ranges| {
+                ranges.iter().any(|(first, last)| (*first..=*last).contains(&created(id)))
+            });
+            !precedes_loss && !follows_loss && matches_creation_time
         };
+
         !server.data.parked.has_receipt(id)
             && state
                 .horizon(table.oid(), &table.describe(server.data.tables[table as usize]))
-                .is_some_and(is_later)
+                .is_some_and(is_after_horizon)
             && !state.entry(table.oid()).unwrap().exemptions.iter().any(exempts)
     }
 }

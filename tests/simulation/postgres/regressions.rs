@@ -1,4 +1,14 @@
-//! Shrunk histories that once failed.
+//! Replays minimized lists of actions that once made the PostgreSQL simulation fail.
+//!
+//! The tests have no assertions of their own, because the simulation checks every guarantee, and finally ends all faults
+//! and expects every row to be delivered. The exact numbers only reproduce the original timing.
+//!
+//! - `Orders`, `Legacy` and `Tenant` are outbox tables. `Legacy` has no order column, and `Publish` first creates `Tenant`.
+//! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its transaction open.
+//! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`. A second `Rename` undoes the first.
+//! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
+//! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
+//! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
 
 use super::actions::Action::{self, *};
 use super::actions::Execution::*;
@@ -8,7 +18,8 @@ use super::world;
 
 #[track_caller]
 fn replay(history: &[Action]) {
-    if let Err(violation) = world::run(history, true) {
+    let prints_trace = true;
+    if let Err(violation) = world::run(history, prints_trace) {
         panic!("{violation}");
     }
 }
@@ -58,7 +69,7 @@ fn a_rewrite_between_the_snapshot_and_the_catalog_is_published() {
 fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     let other_table = Write(Legacy, 0, Event);
     let park = [Write(Orders, 0, Poison), other_table, Write(Orders, 0, Event), Run];
-    // The deleted row ends the queue, so the parked event before it cannot be removed.
+    // The key's last parked event loses its row, so the parked event before it cannot be removed for the backfill.
     let extend_queue = [Write(Orders, 0, Event), Write(Orders, 0, Poison), other_table, Delete(2)];
     replay(&[&park[..], &extend_queue, &[Unpublish(Orders)]].concat());
 }

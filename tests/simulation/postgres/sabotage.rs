@@ -1,7 +1,26 @@
-//! Each disabled rule of `docs/internals/design.md`, and each reverted fix, fails the simulation.
+//! Proves that the PostgreSQL simulation detects each sabotage of the progress tracking.
 //!
-//! `Published` means that an unsent row counts as published, but that its missing receipt protects it from retention.
-//! `Deleted` means that a failover has also exempted the row.
+//! Each test runs a list of actions that passes normally, and fails with the sabotage. A comment "Rule n" refers to the
+//! rules for stored state in `docs/internals/design.md`. The expected violations are:
+//!
+//! | Violation | Meaning |
+//! |---|---|
+//! | `Published` | Stored progress is wrong: usually, an unsettled row counts as processed, but lacks a receipt |
+//! | `Deleted` | A failover has also exempted such a row from needing a receipt, so retention may delete it |
+//! | `Delivery`, `Order`, `LastRecord` | A row is lost or overtaken, or its key ends on an old event |
+//! | `Receipt` | The audit reports a delivered row |
+//! | `Drain` | The relay does not finish its work after all faults have ended |
+//!
+//! The actions are:
+//!
+//! - `Orders`, `Legacy` and `Tenant` are outbox tables. `Legacy` has no order column, and `ToggleLegacy` removes it from
+//!   the configuration or adds it again. `Tenant` does not exist at first.
+//! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its transaction open, and
+//!   `Bulk(connection)` makes that transaction so large that it is streamed before its commit.
+//! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`.
+//! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
+//! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
+//! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
@@ -14,43 +33,50 @@ use crate::checks::Check::{Deleted, Delivery, Drain, LastRecord, Order, Publishe
 
 const ORDER: Action = Write(Orders, 0, Event);
 const LEGACY: Action = Write(Legacy, 0, Event);
-/// A row that the slot lacks, and a later one of its key that the slot has.
+/// Writes a row that the slot lacks, and a later one of its key that the slot has.
 const GAP: [Action; 4] = [Unpublish(Orders), ORDER, Publish(Orders), ORDER];
-/// From a measured target to the start of the backfill session.
+/// Completes the survey of a detected gap, and starts the session that backfills it.
 const START_BACKFILL: [Action; 5] = [Survey, Survey, Wait(2500), Check, Wait(300)];
 
+/// Asserts that the concatenated `parts` pass without `fault`, and violate `check` with it.
 #[track_caller]
 fn is_caught(fault: Fault, check: crate::checks::Check, parts: &[&[Action]]) {
     let history = parts.concat();
-    if let Err(violation) = world::run(&history, true) {
+    let prints_trace = true;
+    if let Err(violation) = world::run(&history, prints_trace) {
         panic!("fails without {fault:?}: {violation}");
     }
     THREAD_FAULT.set(Some(fault));
-    let violation = world::run(&history, true).err();
+    let violation = world::run(&history, prints_trace).err();
     THREAD_FAULT.set(None);
     assert_eq!(violation.map(|it| it.check), Some(check), "{fault:?}");
 }
 
+/// Rule 1.
 #[test]
 fn rule_1_a_table_without_a_proof_is_pinned() {
     is_caught(Fault::NeverPin, Published, &[&[Unpublish(Legacy), LEGACY]]);
 }
 
+/// Rule 16.
 #[test]
 fn rule_16_a_row_from_before_a_gap_repeats_the_backfill() {
     is_caught(Fault::NeverRepeatBackfill, LastRecord, &[&[ORDER], &[Delete(0)], &GAP[..3]]);
 }
 
+/// Rule 2.
 #[test]
 fn rule_2_a_new_table_has_published_nothing() {
     is_caught(Fault::TrustNewTables, Published, &[&[CreateTenant, Write(Tenant, 0, Event)]]);
 }
 
+/// Rule 3.
 #[test]
 fn rule_3_the_horizon_covers_rows_without_an_xid() {
     is_caught(Fault::IgnoreHorizon, Drain, &[&[Write(Orders, 0, WithoutXid)]]);
 }
 
+/// Rule 4.
 #[test]
 fn rule_4_a_snapshot_is_not_stored_on_a_promoted_standby() {
     let row = Write(Tenant, 0, Event);
@@ -76,16 +102,19 @@ fn rule_4_a_snapshot_is_not_stored_on_a_promoted_standby() {
     );
 }
 
+/// Rule 5.
 #[test]
 fn rule_5_restored_state_is_not_trusted() {
     is_caught(Fault::TrustCopies, Published, &[&[Restore, ORDER]]);
 }
 
+/// Rule 7.
 #[test]
 fn rule_7_a_replaced_slot_is_detected() {
     is_caught(Fault::TrustSlot, Published, &[&[ORDER, ReplaceSlot]]);
 }
 
+/// Rule 7.
 #[test]
 fn rule_7_no_standby_has_a_position_without_its_pins() {
     is_caught(
@@ -95,6 +124,7 @@ fn rule_7_no_standby_has_a_position_without_its_pins() {
     );
 }
 
+/// Rule 8.
 #[test]
 fn rule_8_a_survey_waits_for_earlier_writers() {
     let open = Insert(0, Orders, 0, Event);
@@ -105,6 +135,7 @@ fn rule_8_a_survey_waits_for_earlier_writers() {
     );
 }
 
+/// Rule 8.
 #[test]
 fn rule_8_a_survey_waits_for_the_writers_within_its_range() {
     let late = Insert(1, Orders, 1, Event);
@@ -130,6 +161,7 @@ fn rule_8_a_survey_waits_for_the_writers_within_its_range() {
     );
 }
 
+/// Rule 8.
 #[test]
 fn rule_8_a_backfill_leaves_later_rows_to_the_slot() {
     let late = Insert(1, Orders, 1, Event);
@@ -140,16 +172,19 @@ fn rule_8_a_backfill_leaves_later_rows_to_the_slot() {
     );
 }
 
+/// Rule 9.
 #[test]
 fn rule_9_the_first_row_waits_for_a_catalog_check() {
     is_caught(Fault::SkipGate, Order, &[&GAP]);
 }
 
+/// Rule 10.
 #[test]
 fn rule_10_only_backfilled_events_are_suppressed() {
     is_caught(Fault::DiscardOverlap, Delivery, &[&GAP, &[Delete(0)]]);
 }
 
+/// Rule 10.
 #[test]
 fn rule_10_a_repeated_event_is_followed_by_the_rest_of_its_key() {
     is_caught(Fault::SuppressPerEvent, LastRecord, &[&GAP, &[ORDER, Delete(1)]]);
@@ -157,24 +192,27 @@ fn rule_10_a_repeated_event_is_followed_by_the_rest_of_its_key() {
 
 #[test]
 fn a_backfill_repeats_a_rewritten_row_with_the_rest_of_its_key() {
-    let published = [Write(Orders, 0, WithoutXid), ORDER, Run, Wait(600_000), Run];
+    let processed = [Write(Orders, 0, WithoutXid), ORDER, Run, Wait(600_000), Run];
     is_caught(
         Fault::BackfillRowAlone,
         LastRecord,
-        &[&published, &[Unpublish(Orders), Rewrite(Orders)]],
+        &[&processed, &[Unpublish(Orders), Rewrite(Orders)]],
     );
 }
 
+/// Rule 11.
 #[test]
 fn rule_11_a_table_without_an_order_is_not_backfilled_automatically() {
     is_caught(Fault::BackfillUnordered, Order, &[&[Unpublish(Legacy), LEGACY, LEGACY]]);
 }
 
+/// Rule 12.
 #[test]
 fn rule_12_the_slot_is_drained_before_polling() {
     is_caught(Fault::DropUndrained, Delivery, &[&[ORDER, Delete(0), SwitchToPolling]]);
 }
 
+/// Rule 13.
 #[test]
 fn rule_13_backfilled_events_are_parked_before_streamed_ones() {
     is_caught(

@@ -1,4 +1,6 @@
-//! The model's tables as the production catalog describes them, and the relay's configurations.
+//! Describes the three outbox tables of the PostgreSQL simulation as a production `Catalog`, and builds its configurations.
+//!
+//! `Orders` and `Legacy` are configured by name, and `Tenant` by a pattern. Arrays of three are indexed by `TableId`.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -11,6 +13,14 @@ use serde_json::json;
 
 use super::actions::TableId;
 
+/// The first OID that PostgreSQL gives to user objects.
+const FIRST_TABLE_OID: u32 = 16_384;
+
+const INT8_OID: u32 = 20;
+const TEXT_OID: u32 = 25;
+const TIMESTAMPTZ_OID: u32 = 1184;
+const XID8_OID: u32 = 5069;
+
 /// One table in the server's catalog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Definition {
@@ -18,22 +28,26 @@ pub struct Definition {
     pub is_renamed: bool,
     /// A required column has another name.
     pub lacks_column: bool,
-    /// The DDL statement that added it to the publication.
+    /// The number of the DDL statement that added the table to the publication, or `None` if it is not published.
     pub published_by: Option<u64>,
-    /// The transaction of that statement.
+    /// The ID of the last transaction that added the table to the publication or removed it.
     pub publisher: u64,
     /// The number of its last DDL statement.
     pub version: u64,
 }
 
+/// The parts of the relay's configuration that the simulation varies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Settings {
+    /// The configuration lists `Orders` under the name that it has after a rename.
     pub lists_new_name: bool,
     pub omits_legacy: bool,
+    /// The relay has `mode: table`.
     pub polls: bool,
     pub streams: bool,
 }
 
+/// A table, whether it is renamed, and whether it lacks a required column.
 type Variant = (TableId, bool, bool);
 
 thread_local! {
@@ -43,13 +57,14 @@ thread_local! {
 
 impl TableId {
     pub fn oid(self) -> u32 {
-        16_384 + self as u32
+        FIRST_TABLE_OID + self as u32
     }
 
     pub fn of(oid: u32) -> Self {
-        Self::ALL[(oid - 16_384) as usize]
+        Self::ALL[(oid - FIRST_TABLE_OID) as usize]
     }
 
+    /// Returns whether the table has the order column `seq`, and with it the column `xid`.
     pub fn is_ordered(self) -> bool {
         self != Self::Legacy
     }
@@ -59,11 +74,12 @@ impl TableId {
         format!("{name}{}", if is_renamed { "_new" } else { "" })
     }
 
-    /// Without a fingerprint, which is all that its shape depends on.
+    /// Returns the table's cached production description. It lacks the publication's details, which [`Settings::catalog`] adds.
     pub fn describe(self, definition: Definition) -> Arc<Table> {
         let variant = (self, definition.is_renamed, definition.lacks_column);
-        TABLES
-            .with_borrow_mut(|all| Arc::clone(all.entry(variant).or_insert_with(|| parse(variant))))
+        TABLES.with_borrow_mut(|cache| {
+            Arc::clone(cache.entry(variant).or_insert_with(|| parse(variant)))
+        })
     }
 }
 
@@ -81,9 +97,10 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
             );
             Rc::new(Config::parse(&text, None, &|_| None).unwrap())
         };
-        CONFIGS.with_borrow_mut(|all| Rc::clone(all.entry(self).or_insert_with(parse)))
+        CONFIGS.with_borrow_mut(|cache| Rc::clone(cache.entry(self).or_insert_with(parse)))
     }
 
+    /// Returns whether the configuration includes the table under the name that it has in `definition`.
     pub fn reads(self, table: TableId, definition: Definition) -> bool {
         match table {
             TableId::Orders => definition.is_renamed == self.lists_new_name,
@@ -92,17 +109,22 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
         }
     }
 
-    /// The configured tables, and the `known` ones.
+    /// Returns the catalog of the configured tables. It lists other tables only if their OIDs are among the `known` ones.
     pub fn catalog(self, definitions: &[Definition; 3], known: &[u32]) -> Catalog {
         let mut catalog = Catalog::of([]);
         catalog.signature = signature(definitions);
         for (id, definition) in TableId::ALL.into_iter().zip(*definitions) {
-            let list = match self.reads(id, definition) {
-                _ if !definition.exists => continue,
-                true => &mut catalog.tables,
-                false if known.contains(&id.oid()) => &mut catalog.others,
-                false => continue,
+            if !definition.exists {
+                continue;
+            }
+            let list = if self.reads(id, definition) {
+                &mut catalog.tables
+            } else if known.contains(&id.oid()) {
+                &mut catalog.others
+            } else {
+                continue;
             };
+
             let mut table = Table::clone(&id.describe(definition));
             table.covered_by = vec![definition.publisher as u32];
             table.fingerprint = definition.published_by.map(|it| it.to_string());
@@ -113,30 +135,35 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
 
     /// Whether every named table exists, and the publication covers every configured one.
     pub fn is_covered(self, definitions: &[Definition; 3]) -> bool {
-        let is_complete = |(id, it): (TableId, Definition)| {
-            !it.exists || !self.reads(id, it) || it.published_by.is_some() && !it.lacks_column
+        let is_complete = |(id, definition): (TableId, Definition)| {
+            let is_needed = definition.exists && self.reads(id, definition);
+            !is_needed || (definition.published_by.is_some() && !definition.lacks_column)
         };
-        self.reads(TableId::Orders, definitions[0])
+        self.reads(TableId::Orders, definitions[TableId::Orders as usize])
             && TableId::ALL.into_iter().zip(*definitions).all(is_complete)
     }
 }
 
+/// Returns a text that changes with every DDL statement.
 pub fn signature(definitions: &[Definition; 3]) -> String {
     format!("{:?}", definitions.map(|it| it.version))
 }
 
+/// Builds the JSON that the catalog query would return for this table, and parses it with the production code.
 fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
     let payload = if lacks_column { "body" } else { "payload" };
+    // Each column has a name, a type OID, a `typcategory` and a default.
     let mut columns = ["id", "aggregate_type", "aggregate_id", "type", payload]
-        .map(|name| (name, 25, "S", None))
+        .map(|name| (name, TEXT_OID, "S", None))
         .to_vec();
     if id.is_ordered() {
         columns.extend([
-            ("seq", 20, "N", Some("nextval()")),
-            ("xid", 5069, "U", Some("pg_current_xact_id()")),
+            ("seq", INT8_OID, "N", Some("nextval()")),
+            ("xid", XID8_OID, "U", Some("pg_current_xact_id()")),
         ]);
     }
-    columns.push(("created_at", 1184, "D", Some("now()")));
+    columns.push(("created_at", TIMESTAMPTZ_OID, "D", Some("now()")));
+
     let column = |(number, (name, type_oid, category, default)): (
         i16,
         (&str, u32, &str, Option<&str>),
@@ -151,6 +178,7 @@ fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
         "members": [id.oid()], "is_partitioned": false, "is_granted": true, "hides_rows": false,
         "columns": (1..).zip(columns).map(column).collect::<Vec<_>>(), "unordered_sequences": [],
     });
+
     let config = Settings { lists_new_name: is_renamed, ..Settings::default() }.config();
     let mut catalog = Catalog::of([]);
     catalog.add(config.source.postgres().unwrap(), &description.to_string()).unwrap();

@@ -1,4 +1,7 @@
-//! A model of PostgreSQL: transactions, snapshots, a WAL that determines the committed data, and one slot.
+//! Models a PostgreSQL server for the simulation: transactions, snapshots, a WAL and one replication slot.
+//!
+//! A committed transaction is one WAL record, and the data is the result of applying all records. A failover therefore
+//! truncates the WAL and replays it. Arrays of three have one element per outbox table, indexed by `TableId`.
 
 use std::rc::Rc;
 
@@ -18,7 +21,7 @@ use crate::store::MemoryStore;
 const RECORD: u64 = 16;
 const FIRST_XID: u64 = 1000;
 
-/// An index into [`Server::rows`]. It is also the event's ID and its `seq`.
+/// An index into [`Server::rows`]. It is also the event's ID, and the value of the order column `seq`.
 pub type RowId = usize;
 
 #[derive(Clone, Copy, Debug)]
@@ -29,10 +32,11 @@ pub struct Row {
     pub writer: u64,
     /// The table at the time of the insert, by which the walsender decodes the row.
     pub definition: Definition,
-    /// The table changed after the transaction began, so protocol 2 omits the row.
+    /// The table changed after the transaction began, so pgoutput protocol 2 omits the row from an in-progress transaction.
     pub follows_ddl: bool,
 }
 
+/// The content of one WAL record.
 #[derive(Clone)]
 #[expect(clippy::large_enum_variant, reason = "most records are state writes")]
 pub enum Change {
@@ -41,11 +45,15 @@ pub enum Change {
     Bulk(Vec<RowId>),
     Delete(RowId),
     Ddl(TableId, Definition),
+    /// Every row of the table gets a new `xmin`.
     Rewrite(TableId),
-    /// The relay's state and epoch.
+    /// The relay writes its state, with this fencing epoch.
     State(State, u32),
+    /// The relay's parked events and receipts are replaced with these.
     Parked(Rc<MemoryStore>),
+    /// The database is restored from a dump.
     Restore,
+    /// A transaction is rolled back, or changes only unrelated tables.
     Other,
 }
 
@@ -57,13 +65,14 @@ pub struct Record {
 /// The committed data, which is a function of the WAL.
 #[derive(Default)]
 pub struct Data {
-    /// Each with its `xmin`.
+    /// The existing rows, each with its `xmin`.
     pub rows: Vec<(RowId, u64)>,
     pub deleted: Vec<RowId>,
     pub tables: [Definition; 3],
     pub state: State,
+    /// The fencing epoch of the session that owns `state`.
     pub epoch: u32,
-    /// The state was brought by a dump.
+    /// The state was restored from a dump, and has not been written since.
     pub is_copy: bool,
     pub parked: Rc<MemoryStore>,
 }
@@ -71,6 +80,7 @@ pub struct Data {
 struct Transaction {
     xid: u64,
     rows: Vec<RowId>,
+    /// The commit is in the WAL, but is not visible to queries yet.
     has_commit_record: bool,
     /// The number of DDL statements when it began.
     catalog_version: u64,
@@ -90,6 +100,7 @@ pub struct Server {
     pub timeline: u32,
     /// The statistics' count of inserts, by table.
     pub inserts: [i64; 3],
+    /// The open transaction of each of the application's connections.
     open: [Option<Transaction>; CONNECTIONS],
     ddl_statements: u64,
     pub next_xid: u64,
@@ -97,17 +108,18 @@ pub struct Server {
     xmax: u64,
 }
 
-/// The start of the record with this index.
+/// Returns the LSN at which the record with this index starts.
 pub fn lsn(index: usize) -> Lsn {
     Lsn::new((index as u64 + 1) * RECORD)
 }
 
-/// The first record that starts at or after `position`.
+/// Returns the index of the first record that starts at or after `position`.
 pub fn record_at(position: Lsn) -> usize {
     position.as_u64().div_ceil(RECORD).saturating_sub(1) as usize
 }
 
 impl Row {
+    /// Returns whether the publication included the row when it was inserted.
     pub fn is_streamed(&self) -> bool {
         self.definition.published_by.is_some() && self.kind != RowKind::Filtered
     }
@@ -122,26 +134,35 @@ impl Server {
         lsn(self.wal.len())
     }
 
+    /// Identifies the current run of the server, which changes with every restart.
     pub fn incarnation(&self) -> Incarnation {
         Incarnation::new("started", &self.restarts.to_string())
     }
 
+    /// Takes a snapshot, as the progress of a relay that has processed every visible row.
     pub fn progress(&self) -> Progress {
-        let mut running: Vec<_> =
-            self.open.iter().flatten().map(|it| it.xid).filter(|xid| *xid < self.xmax).collect();
+        let mut running: Vec<_> = self
+            .open
+            .iter()
+            .flatten()
+            .map(|transaction| transaction.xid)
+            .filter(|xid| *xid < self.xmax)
+            .collect();
         running.sort_unstable();
         let list: Vec<_> = running.iter().map(u64::to_string).collect();
+        // The text of a snapshot is `xmin:xmax:running`.
         Progress::of(format!("0:{}:{}", self.xmax, list.join(",")).parse::<PgSnapshot>().unwrap())
     }
 
+    /// Lists the open transactions and the tables that they write to, with one entry per row.
     pub fn writers(&self) -> Vec<Writer> {
-        let of_transaction = |it: &Transaction| {
+        let of_transaction = |transaction: &Transaction| {
             let writer = |id: &RowId| Writer {
                 relation: self.rows[*id].table.oid(),
-                transaction: it.xid.to_string(),
+                transaction: transaction.xid.to_string(),
                 pid: Some(1),
             };
-            it.rows.iter().map(writer).collect::<Vec<_>>()
+            transaction.rows.iter().map(writer).collect::<Vec<_>>()
         };
         self.open.iter().flatten().flat_map(of_transaction).collect()
     }
@@ -149,24 +170,28 @@ impl Server {
     /// The rows of a table that a query sees, each with its `xmin`.
     pub fn visible(&self, table: TableId) -> impl Iterator<Item = (RowId, u64)> {
         let is_visible = move |(id, xmin): &(RowId, u64)| {
-            self.rows[*id].table == table && self.open.iter().flatten().all(|it| it.xid != *xmin)
+            self.rows[*id].table == table
+                && self.open.iter().flatten().all(|transaction| transaction.xid != *xmin)
         };
         self.data.rows.iter().copied().filter(is_visible)
     }
 
-    /// The negation of `Progress::unpublished`, which is SQL.
+    /// Returns whether `progress` counts the row as processed. This models the negation of `Progress::unprocessed_sql`.
+    ///
+    /// A row is processed if the snapshot sees its `xid` column, or if its `xmin` precedes the progress horizon.
+    /// A horizon of 0 covers no row.
     pub fn is_published(&self, progress: &Progress, (id, xmin): (RowId, u64)) -> bool {
         let row = &self.rows[id];
         let horizon = progress.effective_horizon();
         let has_xid = row.table.is_ordered() && row.kind != RowKind::WithoutXid;
         let is_recent = horizon == 0 || (horizon..self.xmax).contains(&xmin);
-        has_xid && progress.snapshot.sees(row.writer) || !is_recent
+        (has_xid && progress.snapshot.sees(row.writer)) || !is_recent
     }
 
     /// The visible events that `progress` does not cover, in the order of `seq`.
     pub fn unsent(&self, table: TableId, progress: &Progress) -> Vec<RowId> {
-        let unsent = self.visible(table).filter(|it| !self.is_published(progress, *it));
-        let mut ids: Vec<_> = unsent
+        let unprocessed = self.visible(table).filter(|it| !self.is_published(progress, *it));
+        let mut ids: Vec<_> = unprocessed
             .map(|(id, _)| id)
             .filter(|id| self.rows[*id].kind != RowKind::Filtered)
             .collect();
@@ -177,13 +202,14 @@ impl Server {
     pub fn event(&self, id: RowId, table: &Table) -> OutboxEvent {
         let Row { key, kind, .. } = self.rows[id];
         let kind = if kind == RowKind::Poison { Kind::Poison } else { Kind::Valid };
+        let topic = 0;
         OutboxEvent {
             shape: std::sync::Arc::clone(&table.shape),
-            ..fixtures::row(id, key, 0, kind)
+            ..fixtures::row(id, key, topic, kind)
         }
     }
 
-    /// Commits a transaction of its own, and returns its ID.
+    /// Commits `change` in a transaction of its own, and returns the transaction's ID.
     pub fn execute(&mut self, change: Change) -> u64 {
         let xid = self.assign_xid();
         self.append(xid, change);
@@ -191,7 +217,9 @@ impl Server {
         xid
     }
 
-    /// Changes a table's definition. All but publication changes wait for its writers, and so do nothing while it has any.
+    /// Runs a DDL statement, and returns whether it changed the table. `change` gets the definition and the statement's number.
+    ///
+    /// `is_exclusive` says that the statement needs an exclusive lock, so it does nothing while the table has writers.
     pub fn alter(
         &mut self,
         table: TableId,
@@ -202,6 +230,7 @@ impl Server {
         if is_exclusive && self.writers().iter().any(|it| it.relation == table.oid()) {
             return false;
         }
+
         let mut after = before;
         change(&mut after, self.ddl_statements + 1);
         let has_changed = after.exists && after != before;
@@ -219,6 +248,8 @@ impl Server {
         has_changed
     }
 
+    /// Inserts a row in the connection's transaction, or commits it immediately if `connection` is `None`. Does nothing if
+    /// the table is unusable, the connection is committing, or another transaction has written the same key.
     pub fn insert(
         &mut self,
         connection: Option<Connection>,
@@ -227,27 +258,39 @@ impl Server {
         kind: RowKind,
     ) {
         let definition = self.data.tables[table as usize];
-        let locks_key = |it: &Transaction| {
-            it.rows.iter().any(|id| (self.rows[*id].table, self.rows[*id].key) == (table, key))
+        let locks_key = |transaction: &Transaction| {
+            transaction
+                .rows
+                .iter()
+                .any(|id| (self.rows[*id].table, self.rows[*id].key) == (table, key))
         };
-        let is_blocked = self.open.iter().enumerate().any(|(index, it)| {
-            it.as_ref().is_some_and(|it| {
-                if Some(index) == connection { it.has_commit_record } else { locks_key(it) }
+        let is_blocked = self.open.iter().enumerate().any(|(index, transaction)| {
+            transaction.as_ref().is_some_and(|transaction| {
+                if Some(index) == connection {
+                    transaction.has_commit_record
+                } else {
+                    locks_key(transaction)
+                }
             })
         });
         if is_blocked || !definition.exists || definition.lacks_column {
             return;
         }
+
         let mut transaction = self.take_or_begin(connection);
         let follows_ddl = definition.version > transaction.catalog_version;
         transaction.rows.push(self.rows.len());
         self.rows.push(Row { table, key, kind, writer: transaction.xid, definition, follows_ddl });
         match connection {
             Some(connection) => self.open[connection] = Some(transaction),
-            None => self.finish(transaction, true),
+            None => {
+                let commits = true;
+                self.finish(transaction, commits);
+            }
         }
     }
 
+    /// Makes the connection's transaction so large that the walsender streams it before its commit.
     pub fn bulk(&mut self, connection: Connection) {
         let transaction = self.take_or_begin(Some(connection));
         if !transaction.has_commit_record {
@@ -265,6 +308,7 @@ impl Server {
         })
     }
 
+    /// Writes the commit record, but leaves the transaction invisible, as while it waits for a synchronous standby.
     pub fn start_commit(&mut self, connection: Connection) {
         if let Some(open) = self.open[connection].as_mut().filter(|it| !it.has_commit_record) {
             open.has_commit_record = true;
@@ -281,10 +325,13 @@ impl Server {
     }
 
     pub fn commit_all(&mut self) {
-        (0..CONNECTIONS).for_each(|connection| self.end_transaction(connection, true));
+        let commits = true;
+        for connection in 0..CONNECTIONS {
+            self.end_transaction(connection, commits);
+        }
     }
 
-    /// Slot creation waits for every open transaction.
+    /// Creates or replaces the slot, and returns its position. Open transactions commit first, as PostgreSQL waits for them.
     pub fn create_slot(&mut self) -> Lsn {
         self.commit_all();
         self.execute(Change::Other);
@@ -294,25 +341,37 @@ impl Server {
 
     /// Recovers from the first `records` of the WAL. Transaction IDs that these do not mention are used again.
     pub fn restart(&mut self, records: usize) {
-        self.timeline += u32::from(records < self.wal.len());
+        if records < self.wal.len() {
+            self.timeline += 1;
+        }
         self.wal.truncate(records);
         let end = self.wal_end();
         self.slot.retain(|position| untagged(*position) <= end);
-        (self.data, self.open, self.inserts) = Default::default();
-        self.wal.iter().for_each(|record| self.data.apply(record, &self.rows));
+
+        self.data = Data::default();
+        self.open = Default::default();
+        self.inserts = Default::default();
+        for record in &self.wal {
+            self.data.apply(record, &self.rows);
+        }
+
+        // Transaction IDs from before the last restore belong to another server.
         let restored = self.wal.iter().rposition(|it| matches!(it.change, Change::Restore));
         self.next_xid =
             self.wal[restored.unwrap_or(0)..].iter().map(|it| it.xid + 1).max().unwrap();
-        (self.xmax, self.restarts) = (self.next_xid, self.restarts + 1);
+        self.xmax = self.next_xid;
+        self.restarts += 1;
     }
 
+    /// Restores a dump into a new server, which has lower transaction IDs and no slot.
     pub fn restore(&mut self) {
         self.restart(self.wal.len());
         self.next_xid = FIRST_XID / 2;
         self.xmax = self.next_xid;
         self.execute(Change::Restore);
-        (self.slot, self.replicated, self.timeline) =
-            (Vec::new(), self.wal.len(), self.timeline + 1);
+        self.slot = Vec::new();
+        self.replicated = self.wal.len();
+        self.timeline += 1;
     }
 
     fn assign_xid(&mut self) -> u64 {
@@ -325,7 +384,10 @@ impl Server {
         Transaction { xid, rows, has_commit_record, .. }: Transaction,
         commits: bool,
     ) {
-        rows.iter().for_each(|id| self.inserts[self.rows[*id].table as usize] += 1);
+        // The statistics also count inserts that are rolled back.
+        for id in &rows {
+            self.inserts[self.rows[*id].table as usize] += 1;
+        }
         if !has_commit_record {
             self.append(xid, if commits { Change::Inserts(rows) } else { Change::Other });
         }
@@ -353,10 +415,11 @@ impl Data {
             }
             Change::Ddl(table, definition) => self.tables[*table as usize] = *definition,
             Change::Rewrite(table) => {
-                self.rows
-                    .iter_mut()
-                    .filter(|(id, _)| rows[*id].table == *table)
-                    .for_each(|(_, xmin)| *xmin = *xid);
+                for (id, xmin) in &mut self.rows {
+                    if rows[*id].table == *table {
+                        *xmin = *xid;
+                    }
+                }
             }
             Change::State(state, epoch) => {
                 self.state = state.clone();
@@ -365,7 +428,9 @@ impl Data {
             }
             Change::Parked(store) => self.parked = Rc::clone(store),
             Change::Restore => {
-                self.rows.iter_mut().for_each(|(_, xmin)| *xmin = *xid);
+                for (_, xmin) in &mut self.rows {
+                    *xmin = *xid;
+                }
                 self.is_copy = true;
             }
             Change::Bulk(_) | Change::Other => {}

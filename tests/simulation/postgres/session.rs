@@ -1,4 +1,7 @@
-//! Plays the driver's part: connects the production core to its source, the sink and the store.
+//! Replaces the relay's driver in the PostgreSQL simulation: connects the production core to the modeled source, sink and store.
+//!
+//! A session applies the simulation's actions one at a time, and checks the stored progress whenever the database changes.
+//! After the last action comes the *drain*: rounds without faults, until the relay has finished all its work.
 
 mod open;
 
@@ -26,9 +29,16 @@ use crate::checks::{Checked, ensure};
 use crate::sinks::{Observation, SharedClient};
 use crate::store::{Lease, Log, MemoryStore, is_write};
 
-/// What [`Action::Run`] repeats.
+/// A limit on messages that usually lets one read reach the end of the WAL.
+const LARGE_READ_MESSAGES: usize = 50;
+/// Pages are small, so that even short backfills have several.
+const MAX_BACKFILL_PAGE_ROWS: usize = 3;
+/// How often the guard and the reader take turns to store the final checkpoint.
+const CLOSE_ROUNDS: usize = 4;
+
+/// One round of work for every component. [`Action::Run`] performs three.
 const RUN: [Action; 7] = [
-    Action::Read(50),
+    Action::Read(LARGE_READ_MESSAGES),
     Action::RunSink,
     Action::RunStore,
     Action::Survey,
@@ -37,10 +47,14 @@ const RUN: [Action; 7] = [
     Action::Flush,
 ];
 
+/// What ends when a session returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
+    /// Only the session ends, and the process opens another.
     Session,
+    /// The process ends, and a new one starts.
     Process,
+    /// The drain is complete, which ends the simulation.
     Drained,
 }
 
@@ -49,7 +63,8 @@ enum Source {
     Backfill(Box<Backfill>),
 }
 
-/// The position that a write of parked events has to wait for.
+/// The position that a write of parked events has to wait for. It serves as the in-memory store's log, and ignores
+/// appends because the session writes the WAL record itself.
 struct Barrier(Position);
 
 pub struct Session<'a, 'h> {
@@ -60,8 +75,11 @@ pub struct Session<'a, 'h> {
     effects: Effects,
     window: Window,
     source: Source,
+    /// Whether this session streams, backfills, or empties the slot before a switch to polling.
     action: progress::Action,
+    /// Detects that another session has taken over, or that the server has restarted.
     fence: Fence,
+    /// The session's right to write to the in-memory store.
     lease: Lease,
     jobs: VecDeque<StoreJob>,
     /// Batches that the core has not accepted yet.
@@ -79,7 +97,7 @@ impl Log for Barrier {
 }
 
 impl Barrier {
-    /// For a write that is about to be appended. Only a streaming session has one.
+    /// Returns the barrier of the next store job, which adds a WAL record if `is_write`. It is zero unless the session streams.
     fn of(action: progress::Action, world: &World<'_>, is_write: bool) -> Self {
         let end = server::lsn(world.server.wal.len() + usize::from(is_write));
         Self(if action == progress::Action::Stream { end } else { Lsn::ZERO }.into())
@@ -88,28 +106,31 @@ impl Barrier {
 
 impl Session<'_, '_> {
     pub fn run(mut self) -> Checked<Exit> {
-        let mut unfinished = "sessions keep ending";
+        // This is reported if the drain takes too long.
+        let mut unfinished_reason = "sessions keep ending";
         loop {
-            let action = self.world.next_action(unfinished)?;
+            let action = self.world.next_action(unfinished_reason)?;
             if let Some(exit) = self.apply(action)? {
                 return Ok(exit);
             } else if let Some(end) = self.effects.end.take() {
                 return self.finish(&end);
             } else if self.world.has_ended_round() {
                 match self.unfinished() {
-                    Some(reason) => unfinished = reason,
+                    Some(reason) => unfinished_reason = reason,
                     None => return self.check_complete().map(|()| Exit::Drained),
                 }
             }
         }
     }
 
+    /// Applies one action. Returns an [`Exit`] if the action itself ends the session, as a crash does.
     fn apply(&mut self, action: Action) -> Checked<Option<Exit>> {
         let wal_length = self.world.server.wal.len();
         let restarts = self.world.server.restarts;
         if let Some(exit) = self.world.apply(action) {
             return Ok(Some(exit));
         }
+
         let world = &mut *self.world;
         match (action, &mut self.source) {
             (Action::Run, _) => {
@@ -153,17 +174,25 @@ impl Session<'_, '_> {
             }
             _ => {}
         }
+
         if let Source::Stream(stream) = &mut self.source {
             stream.guard.listen(self.world);
-            stream.last_event_end.take_if(|_| stream.guard.permit.gap.is_some());
+            if stream.guard.permit.gap.is_some() {
+                stream.last_event_end = None;
+            }
         }
+
         let server = &self.world.server;
-        // A commit that becomes visible writes no record.
+        // Check the rows if the database may have changed. A commit that only becomes visible writes no WAL record.
         let may_differ = (wal_length, restarts) != (server.wal.len(), server.restarts)
             || matches!(action, Action::Commit(_));
-        if may_differ { self.world.check_published().map(|()| None) } else { Ok(None) }
+        if may_differ {
+            self.world.check_published()?;
+        }
+        Ok(None)
     }
 
+    /// Passes one input to the core, unless it has ended the session, and carries out the effects.
     fn step(&mut self, input: Input<'_>) -> Checked {
         if self.effects.end.is_none() {
             self.core.step(self.world.now, input, &mut self.effects);
@@ -180,11 +209,16 @@ impl Session<'_, '_> {
     fn read_source(&mut self, limit: usize) {
         let changes = match &mut self.source {
             Source::Stream(stream) => stream.read(self.world, limit),
-            Source::Backfill(backfill) => backfill.read(self.world, limit.min(3)),
+            Source::Backfill(backfill) => {
+                backfill.read(self.world, limit.min(MAX_BACKFILL_PAGE_ROWS))
+            }
         };
-        self.batches.extend((!changes.is_empty()).then_some(changes));
+        if !changes.is_empty() {
+            self.batches.push_back(changes);
+        }
     }
 
+    /// Reads from the source, and gives the core as many batches as it accepts. Each reserves a nominal byte of the window.
     fn read(&mut self, limit: usize) -> Checked {
         self.read_source(limit);
         while self.effects.end.is_none()
@@ -204,10 +238,12 @@ impl Session<'_, '_> {
         }
     }
 
+    /// Fires the core's timer if it is due, and reports the source's health to the core.
     fn tick(&mut self) -> Checked {
         if self.effects.wake_at.is_some_and(|at| at <= self.world.now.instant) {
             self.step(Input::Wake)?;
         }
+
         let (needs_reopen, gap, has_failed) = match &self.source {
             Source::Stream(stream) => {
                 let permit = &stream.guard.permit;
@@ -219,6 +255,7 @@ impl Session<'_, '_> {
             }
             Source::Backfill(backfill) => (backfill.is_complete, None, backfill.has_failed),
         };
+
         self.world.coverage.mark_if(Reached::Fenced, has_failed);
         self.step(Input::Tick(Health { needs_reopen, gap, ..Health::default() }))?;
         if has_failed { self.lose_source() } else { Ok(()) }
@@ -231,6 +268,7 @@ impl Session<'_, '_> {
         self.step(Input::SourceEnded(Failure::transient("connection lost")))
     }
 
+    /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the core the reports.
     fn run_sink(&mut self) -> Checked {
         let mut client = self.client.0.lock();
         client.update(self.world.conditions);
@@ -254,6 +292,7 @@ impl Session<'_, '_> {
         Ok(())
     }
 
+    /// Executes the pending store jobs, and gives the core their answers.
     fn run_store(&mut self) -> Checked {
         for job in std::mem::take(&mut self.jobs) {
             let answer = if let StoreJob::Record(batches) = &job {
@@ -263,6 +302,7 @@ impl Session<'_, '_> {
                 if let StoreJob::Remove(places, _) = &job {
                     self.world.exempt_parked(places);
                 }
+                // The job changes a copy of the store, which is then committed as a WAL record.
                 let mut store = MemoryStore::clone(&self.world.server.data.parked);
                 let answer = store.execute(
                     self.lease,
@@ -285,19 +325,24 @@ impl Session<'_, '_> {
             } else {
                 Some(StoreAnswer::Fenced(Failure::definite("fenced")))
             };
-            answer.map_or(Ok(()), |answer| self.step(Input::Store(answer)))?;
+            if let Some(answer) = answer {
+                self.step(Input::Store(answer))?;
+            }
         }
         Ok(())
     }
 
-    /// Why the drain has to continue after a round. Runs `recover` if the relay waits for it.
+    /// Returns why the drain needs another round, or `None` if it is complete. Also runs `recover` if the table `Legacy`
+    /// stays pinned, because the relay cannot backfill that table automatically.
     fn unfinished(&mut self) -> Option<&'static str> {
         let server = &self.world.server;
-        let is_idle = std::mem::replace(&mut self.wal_length, server.wal.len()) == server.wal.len();
+        let is_idle = self.wal_length == server.wal.len();
+        self.wal_length = server.wal.len();
         let pin = server.data.state.pin_of(TableId::Legacy.oid());
         if is_idle && pin.is_some_and(|pin| pin.repair != Repair::Requested) {
             self.world.recover();
         }
+
         let server = &self.world.server;
         let state = &self.world.server.data.state;
         let reasons = [
@@ -319,26 +364,20 @@ impl Session<'_, '_> {
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
+    /// Checks after the drain that the checkpoint is not older than the last event, and that every row is delivered.
     fn check_complete(&self) -> Checked {
         if let Source::Stream(stream) = &self.source {
-            let at = self
-                .world
-                .server
-                .data
-                .state
-                .checkpoint
-                .at
-                .as_ref()
-                .map(|at| at.parse::<Lsn>().unwrap());
-            ensure!(
-                Published,
-                at >= stream.last_event_end,
-                "the checkpoint's time {at:?} precedes the last event"
-            );
+            // The model uses the end of the WAL as its clock, so the checkpoint's time is an LSN.
+            let checkpoint = &self.world.server.data.state.checkpoint;
+            let at = checkpoint.at.as_ref().map(|time| time.parse::<Lsn>().unwrap());
+            let is_current =
+                stream.last_event_end.is_none_or(|end| at.is_some_and(|time| time >= end));
+            ensure!(Published, is_current, "the checkpoint's time {at:?} precedes the last event");
         }
         self.world.check_complete()
     }
 
+    /// Ends the session as the core has decided. After a lost source, the process keeps only the position to resume from.
     fn finish(&mut self, end: &End) -> Checked<Exit> {
         if let End::SourceLost(_) = end {
             *self.process = Process::default();
@@ -353,6 +392,7 @@ impl Session<'_, '_> {
             }
             return Ok(Exit::Session);
         }
+
         self.close()?;
         self.flush();
         Ok(if matches!(end, End::Reopen) { Exit::Session } else { Exit::Process })
@@ -362,7 +402,7 @@ impl Session<'_, '_> {
     fn close(&mut self) -> Checked {
         let Source::Stream(stream) = &mut self.source else { return Ok(()) };
         stream.guard.close(self.world);
-        for _ in 0..4 {
+        for _ in 0..CLOSE_ROUNDS {
             let Source::Stream(stream) = &mut self.source else { unreachable!() };
             while stream.guard.effects.final_position.is_none()
                 && stream.guard.query(self.world, Execution::Complete)
@@ -370,8 +410,9 @@ impl Session<'_, '_> {
             self.world
                 .coverage
                 .mark_if(Reached::CleanStop, stream.guard.effects.final_position.is_some());
-            self.read_source(50);
+            self.read_source(LARGE_READ_MESSAGES);
         }
+
         while (self.core.is_idle() || self.core.awaits_barrier())
             && let Some(changes) = self.batches.pop_front()
         {
