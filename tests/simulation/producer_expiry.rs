@@ -1,4 +1,11 @@
-//! Scripted histories in which Kafka forgets the producer, and then fails the first of a partition's two batches.
+//! Simulates a Kafka broker that forgets an idempotent producer, and then fails the first of a partition's two batches.
+//!
+//! Without the producer's sequence numbers, the broker would accept the second batch first. The simulated broker forgets
+//! a producer whose last record is two hours old, or at any time through `EvictProducer`.
+//!
+//! `replay` takes settings and actions, and checks every guarantee. `Insert` takes a key, a topic and a kind, `Backdate`
+//! the age of new records in minutes, and `Wait` milliseconds. `RunSource` lets the core read, `RunSink` lets the broker
+//! answer, and `Run` does both.
 
 use crate::actions::Action::{
     self, Backdate, EvictProducer, ExpectInFlight, FailBatch, Insert, Run, RunSink, RunSource, Wait,
@@ -9,7 +16,7 @@ use crate::actions::Kind::Valid;
 use crate::actions::Setting::{KafkaBatches, ProducerExpiryMinutes};
 use crate::regressions::replay;
 
-/// Delivers one event, which ends the partition's slow start, and gives the sink two more.
+/// Delivers one event, after which the partition may have several in flight, and then gives the sink two more.
 #[rustfmt::skip]
 const TWO_IN_FLIGHT: &[Action] = &[
     Insert(0, 0, Valid), Run, Run, Run,
@@ -19,6 +26,7 @@ const TWO_IN_FLIGHT: &[Action] = &[
 ];
 const FIRST_FAILS: &[Action] = &[FailBatch(0, NotLeader), RunSink(Kafka)];
 
+// These are three ways to make the broker forget the producer. The sabotage tests use them too.
 pub const OLD_RECORDS: &[&[Action]] = &[&[Backdate(180)], TWO_IN_FLIGHT, FIRST_FAILS];
 pub const LONG_OUTAGE: &[&[Action]] = &[TWO_IN_FLIGHT, &[Wait(180 * 60_000)], FIRST_FAILS];
 pub const EVICTION: &[&[Action]] = &[TWO_IN_FLIGHT, &[EvictProducer], FIRST_FAILS];
@@ -50,6 +58,7 @@ fn records_keep_their_order_with_a_short_expiry() {
     }
 }
 
+/// The sink cannot foresee the first eviction, so the simulation excuses a reordering only for that one.
 #[test]
 fn a_second_eviction_reorders_nothing() {
     let actions = [EVICTION.concat(), vec![Run, Run, Run], EVICTION.concat()];

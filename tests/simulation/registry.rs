@@ -1,4 +1,5 @@
-//! The schema of one process, and the registry that has its second version.
+//! Simulates a schema registry with two versions of a JSON Schema. A relay process starts with the first, which accepts
+//! only strings. A refresh loads the second, which also accepts numbers.
 
 use std::sync::Arc;
 
@@ -12,23 +13,29 @@ thread_local! {
     static VERSIONS: [SchemaVersion; 2] = [(1, r#""string""#), (2, r#"["string", "number"]"#)].map(|(id, types)| {
         let mut texts = SchemaTexts::default();
         texts.add("payload", &format!(r#"{{"type": {types}}}"#)).unwrap();
-        SchemaVersion::new(Schema::Json(JsonSchema::compile(&texts, true).unwrap().into()), id, Framing::None)
+        let checks_formats = true;
+        let schema = JsonSchema::compile(&texts, checks_formats).unwrap();
+        SchemaVersion::new(Schema::Json(schema.into()), id, Framing::None)
     });
 }
 
+/// The schema versions that one relay process has loaded.
 pub struct LoadedSchema {
     subjects: Arc<Subjects>,
     loaded_at: Instant,
+    /// When the pending request to the registry began, if there is one.
     refreshing_since: Option<Instant>,
 }
 
 impl LoadedSchema {
     pub fn new(now: Instant) -> Self {
-        let subjects =
-            Subjects::single("payload", [VERSIONS.with(|it| it[0].clone())].into(), true);
+        let first_version = VERSIONS.with(|versions| versions[0].clone());
+        let follows_new_versions = true;
+        let subjects = Subjects::single("payload", [first_version].into(), follows_new_versions);
         Self { subjects: subjects.into(), loaded_at: now, refreshing_since: None }
     }
 
+    /// Returns a copy of `config` whose routes validate payloads against these versions.
     pub fn attach(&self, config: &Config) -> Config {
         let mut config = config.clone();
         for schema in config.routes.iter_mut().filter_map(|it| it.json_schema.as_mut()) {
@@ -37,12 +44,15 @@ impl LoadedSchema {
         config
     }
 
+    /// Completes the pending refresh, or else begins one if it is due.
     pub fn refresh(&mut self, now: Instant) {
+        // All topics share one subject, so any name finds it.
         let subject = self.subjects.of_topic("");
         if let Some(started_at) = self.refreshing_since.take() {
-            let added = VERSIONS.with(|it| it[subject.versions().len()..].to_vec());
+            let added = VERSIONS.with(|versions| versions[subject.versions().len()..].to_vec());
             self.subjects.end_refresh(&subject, started_at, Ok(added));
         } else if subject.refresh_rank(self.loaded_at, now).is_some() {
+            // A subject has a rank only while its refresh is due.
             subject.begin_refresh(now);
             self.refreshing_since = Some(now);
         }

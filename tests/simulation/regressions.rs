@@ -1,4 +1,27 @@
-//! Shrunk histories that once violated a guarantee.
+//! Replays minimized *histories* (settings and actions) that once violated a guarantee in the core's simulation.
+//!
+//! Most are pasted as the simulation printed them, so their exact order and numbers only reproduce the original timing.
+//! They need no assertions, because [`replay`] checks every guarantee. The actions read as follows:
+//!
+//! | Action | Meaning |
+//! |---|---|
+//! | `Insert(key, topic, kind)` | Writes an event. Key 4 is NULL. Topics 0 and 1 are Kafka's, and 2 and 3 RabbitMQ's |
+//! | `Poison`, `Unsendable`, `Oversized` | The broker, the sink's client or the router rejects the event |
+//! | `Unmatched`, `Filtered`, `Evolved` | The event has no route, is dropped by its route, or needs a newer schema |
+//! | `RunSource`, `RunSink`, `RunStore`, `Run` | One component, or each of them, does its pending work |
+//! | `Read(n)`, `Wait(n)` | The core reads up to n changes, or n milliseconds pass |
+//! | `Write`, `Ack`, `AckOnly`, `Reports` | A broker stores or acknowledges its nth message, or the core takes the reports |
+//! | `Execute(outcome)`, `Answer` | The store runs one job, or the core takes one answer |
+//! | `Deny`, `Unavailable`, `Allow` | The topic starts or stops failing |
+//! | `Outage(broker, n)` | Every destination fails while n events are committed |
+//! | `Skip(n)`, `Retry(n)`, `RetryAll`, `Refresh` | An operator's *request* about the nth rejected or stored event, or all |
+//! | `Resend(key)` | Starts a resend, or advances the running one |
+//! | `ReadTable(n)` | Starts a *table read*: a backfill of up to n unconfirmed events |
+//! | `Reconfigure(edit)` | Restarts with a changed configuration. Repeating an edit undoes it |
+//! | `Takeover` | The relay freezes and is *superseded* by another. It resumes when that one exits |
+//!
+//! A *queue* is the held and parked events of one key, and a *load* reads parked events back from the store. The setting
+//! `Refused` is the policy for rejected events. With `halt`, they stay in memory, and the store has only a *copy* for operators.
 
 #![allow(clippy::enum_glob_use, reason = "histories are pasted as the simulation prints them")]
 
@@ -13,6 +36,7 @@ use crate::actions::{
 };
 use crate::world;
 
+/// Runs a history, ends all faults, and lets the relay finish its work. Panics if any guarantee is violated.
 #[track_caller]
 pub fn replay(settings: &[Setting], actions: &[Action]) {
     world::run_verbose(&History { settings: settings.to_vec(), actions: actions.to_vec() })

@@ -1,4 +1,8 @@
-//! A walsender, and a reader that passes its messages through the production `StreamState`.
+//! Models a replication connection for the PostgreSQL simulation: a walsender that decodes the modeled WAL, and a reader
+//! that passes its messages through the production `StreamState`.
+//!
+//! With pgoutput protocol 2, a large transaction is *streamed* in blocks before it commits. The reader discards these
+//! blocks, and reconnects with protocol 1 if they may contain events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,22 +34,27 @@ pub struct Stream {
     pub guard: Guard,
     /// The reader has met a table that it cannot identify.
     pub is_halted: bool,
+    /// The session was only to empty the slot before a switch to polling, and has reached that point.
     is_drained: bool,
+    /// A row had an outdated table name, so the session must end.
     pub has_failed: bool,
-    /// The end of the last transaction with events, unless a coverage gap has followed it.
+    /// The end of the last transaction with events. It is cleared while the publication does not cover every table.
     pub last_event_end: Option<Lsn>,
     pub timeline: u32,
     progress: StreamState,
-    /// The server's restarts when the connection was made.
+    /// How often the server had restarted when the connection was made. Another restart breaks the connection.
     restarts: u32,
+    /// The index of the next WAL record to decode.
     next_record: usize,
     /// The transactions of which this walsender has sent a block.
     streamed: Vec<u32>,
+    /// The reader has reconnected, and waits until the tracker has verified that the slot did not move meanwhile.
     is_reconnecting: bool,
     /// The last position that the walsender has sent.
     sent: Lsn,
+    /// The messages that the walsender has sent, and the reader has yet to handle.
     messages: VecDeque<Message>,
-    /// The version of each table in its last Relation message.
+    /// The version of each table in its last Relation message, indexed by `TableId`.
     described: [Option<u64>; 3],
     /// The configured tables when the session started.
     tables: Vec<Arc<Table>>,
@@ -54,6 +63,7 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// Starts streaming at the slot's position, or at `resume` if that is later.
     pub fn new(world: &World<'_>, guard: Guard, tables: Vec<Arc<Table>>, resume: Lsn) -> Self {
         let start = resume.max(*world.server.slot.last().unwrap());
         Self {
@@ -80,6 +90,7 @@ impl Stream {
         self.restarts == world.server.restarts
     }
 
+    /// Handles up to `limit` messages, and returns the changes for the core.
     pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
         let mut changes = Vec::new();
         self.progress.set_permit(Arc::clone(&self.guard.permit));
@@ -87,26 +98,26 @@ impl Stream {
             if let (None, Some(protocol)) = (self.open, self.progress.next_protocol()) {
                 self.reconnect(world, protocol);
             }
-            self.is_reconnecting =
-                self.is_reconnecting && !self.progress.admit_connection(world.now.instant);
+            if self.is_reconnecting && self.progress.admit_connection(world.now.instant) {
+                self.is_reconnecting = false;
+            }
             if self.is_reconnecting {
                 break;
             }
+
             if self.messages.is_empty() && self.is_connected(world) {
                 self.decode(world);
             }
-            match self
-                .messages
-                .front()
-                .copied()
-                .filter(|_| !(self.is_halted || self.is_drained || self.has_failed))
-            {
-                Some(message) if self.receive(world, message, &mut changes) => {
-                    self.messages.pop_front()
-                }
-                _ => break,
-            };
+            if self.is_halted || self.is_drained || self.has_failed {
+                break;
+            }
+            let Some(message) = self.messages.front().copied() else { break };
+            if !self.receive(world, message, &mut changes) {
+                break;
+            }
+            self.messages.pop_front();
         }
+
         if self.open.is_none() && !self.is_halted {
             changes.extend(
                 self.progress.take_idle().map(|position| Change::Progress(position.into())),
@@ -119,18 +130,21 @@ impl Stream {
     /// Sends a standby status update.
     pub fn flush(&mut self, world: &mut World<'_>) {
         self.progress.set_permit(Arc::clone(&self.guard.permit));
-        let position =
-            self.progress.flush_position(self.guard.confirmed, !world.discarded.is_empty());
+        let lacks_receipts = !world.discarded.is_empty();
+        let position = self.progress.flush_position(self.guard.confirmed, lacks_receipts);
         self.progress.set_flushed(position);
         self.publish();
+
         if self.is_connected(world) && world.server.slot.last().is_some_and(|slot| *slot < position)
         {
             world.trace(("flushed", position));
+            // WAL records are aligned to 8 bytes. The relay tags a position that it has not stored by making it unaligned.
             world.coverage.mark_if(Reached::Tagged, !position.as_u64().is_multiple_of(8));
             world.server.slot.push(position);
         }
     }
 
+    /// Starts a new walsender with another protocol version.
     fn reconnect(&mut self, world: &mut World<'_>, protocol: Protocol) {
         world.coverage.mark(if protocol == Protocol::V1 {
             Reached::FellBack
@@ -138,24 +152,29 @@ impl Stream {
             Reached::ReturnedToProtocol2
         });
         if self.is_connected(world) && std::mem::take(&mut world.moves_slot) {
+            // Another client advances the slot between the two connections.
             world.server.slot.push(world.server.wal_end());
             world.was_slot_disturbed = true;
             world.forfeit_deleted(Lsn::ZERO);
         }
+
         self.next_record = record_at(
             self.progress.received().max(world.server.slot.last().copied().unwrap_or_default()),
         );
-        (self.messages, self.streamed, self.described, self.sent) = Default::default();
+        self.messages.clear();
+        self.streamed.clear();
+        self.described = Default::default();
+        self.sent = Lsn::ZERO;
         self.progress.on_reconnected(protocol);
         self.is_reconnecting = true;
     }
 
     /// The messages of protocol 2 for the next record, if it belongs to a streamed transaction.
     fn streamed(&mut self, server: &server::Server) -> Option<Vec<Streamed>> {
-        let record = server
-            .wal
-            .get(self.next_record)
-            .filter(|_| self.progress.protocol() == Protocol::V2)?;
+        if self.progress.protocol() != Protocol::V2 {
+            return None;
+        }
+        let record = server.wal.get(self.next_record)?;
         let xid = record.xid as u32;
         let (ids, end) = match &record.change {
             server::Change::Bulk(ids) => (ids, None),
@@ -165,9 +184,11 @@ impl Stream {
             }
             _ => return Some(vec![Streamed::Abort { xid, subxid: xid }]),
         };
+
         self.streamed.push(xid);
+        // A block omits the rows of a table that has changed since the transaction began.
         let has_content =
-            ids.iter().map(|id| &server.rows[*id]).any(|it| it.is_streamed() && !it.follows_ddl);
+            ids.iter().map(|id| &server.rows[*id]).any(|row| row.is_streamed() && !row.follows_ddl);
         let block = [
             Some(Streamed::Start { xid }),
             has_content.then_some(Streamed::Content),
@@ -196,9 +217,8 @@ impl Stream {
             let ids = if let server::Change::Inserts(ids) = &record.change { &**ids } else { &[] };
             for id in ids.iter().copied().filter(|id| server.rows[*id].is_streamed()) {
                 let server::Row { table, definition, .. } = server.rows[id];
-                if self.described[table as usize].replace(definition.version)
-                    != Some(definition.version)
-                {
+                let previous_version = self.described[table as usize].replace(definition.version);
+                if previous_version != Some(definition.version) {
                     self.messages.push_back(Message::Relation(table));
                 }
                 self.messages.push_back(Message::Insert(id));
@@ -212,17 +232,19 @@ impl Stream {
                 self.messages.push_back(Message::Commit(lsn(self.next_record)));
             }
         }
-        if std::mem::replace(&mut self.sent, lsn(self.next_record)) < self.sent
-            && self.messages.is_empty()
-        {
+
+        let previously_sent = self.sent;
+        self.sent = lsn(self.next_record);
+        if previously_sent < self.sent && self.messages.is_empty() {
             self.messages.push_back(Message::Keepalive(self.sent));
         }
         if world.is_synchronized {
+            // With `synchronized_standby_slots`, the standby has whatever the walsender has sent.
             server.replicated = server.replicated.max(self.next_record);
         }
     }
 
-    /// Returns false if the reader has to wait.
+    /// Handles one message, and appends its changes. Returns false if the reader has to wait and try the message again.
     fn receive(
         &mut self,
         world: &mut World<'_>,
@@ -238,43 +260,54 @@ impl Stream {
             Message::Relation(table) => self.progress.relation(table.oid()),
             Message::Insert(id) => return self.insert(world, id, changes),
             Message::Commit(end) => {
-                let has_events = self.open.take().unwrap().2;
+                let (_, _, has_events) = self.open.take().unwrap();
                 self.progress.commit(end, has_events);
-                self.last_event_end = if has_events { Some(end) } else { self.last_event_end };
+                if has_events {
+                    self.last_event_end = Some(end);
+                }
                 changes.push(Change::Commit(end.into()));
             }
             Message::Streamed(message) => {
-                let has_passed = self.progress.on_streamed(world.now.instant, message);
-                let is_discarded = has_passed && !self.progress.needs_fallback();
+                let is_handled = self.progress.on_streamed(world.now.instant, message);
+                let is_discarded = is_handled && !self.progress.needs_fallback();
                 world.coverage.mark_if(
                     Reached::DiscardedLarge,
                     is_discarded && matches!(message, Streamed::Commit { .. }),
                 );
-                return has_passed;
+                return is_handled;
             }
-            Message::Keepalive(position) => self.progress.keepalive(position, false),
+            Message::Keepalive(position) => {
+                let in_transaction = false;
+                self.progress.keepalive(position, in_transaction);
+            }
         }
         true
     }
 
+    /// Handles an Insert message. Returns false if the row has to wait for the tracker, or the session has failed.
     fn insert(&mut self, world: &mut World<'_>, id: RowId, changes: &mut Vec<Change>) -> bool {
         let server::Row { table, definition, .. } = world.server.rows[id];
         let current = world.server.data.tables[table as usize];
         let oid = table.oid();
         if !world.settings.reads(table, definition) && !world.settings.reads(table, current) {
-            // The reader skips a published table that it is not configured for, unless that is a renamed outbox.
+            // The reader skips a published table that it is not configured for. It halts at a renamed outbox, which can
+            // only be `Orders`, and at a table that has left the publication.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
-            changes
-                .extend(self.is_halted.then(|| Change::Halt(Failure::fixable("an unknown table"))));
-            world.facts[id].is_only_in_table |= !self.is_halted;
-            world.facts[id].is_unordered |= !self.is_halted;
+            if self.is_halted {
+                changes.push(Change::Halt(Failure::fixable("an unknown table")));
+            } else {
+                world.facts[id].is_only_in_table = true;
+                world.facts[id].is_unordered = true;
+            }
             return true;
         }
+
         let known = self.tables.iter().find(|it| it.oid == oid).cloned();
         let is_new = known.is_none();
         let table = known.unwrap_or_else(|| table.describe(definition));
         let (transaction, ordinal, has_events) = self.open.as_mut().unwrap();
         let event = world.server.event(id, &table);
+        // A row that could overtake a gap waits until the tracker's permit admits it.
         if self.progress.is_gated(oid, &event, transaction) {
             if !self.progress.admit(world.now.instant, oid, &event, transaction) {
                 world
@@ -287,6 +320,7 @@ impl Stream {
                 return false;
             }
         }
+
         if let Some(change) = self.progress.insert(oid, event, transaction.commit_lsn) {
             let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
             world.coverage.mark_if(Reached::Overlap, is_backfilled);

@@ -1,4 +1,8 @@
-//! Runs the production survey procedure against the model.
+//! Runs the production `Survey` state machine against the PostgreSQL model, in place of its background task and SQL.
+//!
+//! A survey examines a pinned table once its open writers have finished. It either *measures* the range of rows to
+//! backfill, or takes an *inventory* of the unprocessed rows, to see whether the stream has delivered them all.
+//! In the model, a row's ID is also the value of its order column.
 
 use std::sync::Arc;
 
@@ -15,15 +19,18 @@ use super::world::World;
 #[derive(Default)]
 pub struct Surveys(Vec<Job>);
 
+/// The survey of one table.
 struct Job {
     request: SurveyRequest,
-    /// What the request's SQL condition stands for.
+    /// The table's progress when the survey began. It replaces the request's SQL condition for unprocessed rows.
     progress: Progress,
     survey: Survey,
     outcome: Outcome,
 }
 
 impl Surveys {
+    /// Starts the `wanted` surveys that are missing, cancels all others, and returns the current outcome of each.
+    /// A failed survey reports its failure once, and starts again.
     pub fn sync(
         &mut self,
         state: &State,
@@ -48,19 +55,19 @@ impl Surveys {
         outcomes
     }
 
-    /// Returns whether any survey was running. `is_same_server` is the check of the incarnation.
+    /// Advances each unfinished survey by a step, and returns whether there was any. `is_same_server` is false if the server
+    /// has restarted or failed over during the session, which fails the surveys.
     pub fn step(&mut self, world: &mut World<'_>, is_same_server: bool) -> bool {
         let mut was_running = false;
         for job in self.0.iter_mut().filter(|job| !job.outcome.is_final()) {
             let table = &job.request.table;
             let now = world.now.instant;
-            let current = TableId::of(table.oid)
-                .describe(world.server.data.tables[TableId::of(table.oid) as usize]);
-            job.outcome = match is_same_server && current.name == table.name {
-                true => job.step(world),
-                false => {
-                    Outcome::Failed(Failure::transient("the table or the server has changed"), now)
-                }
+            let id = TableId::of(table.oid);
+            let current = id.describe(world.server.data.tables[id as usize]);
+            job.outcome = if is_same_server && current.name == table.name {
+                job.step(world)
+            } else {
+                Outcome::Failed(Failure::transient("the table or the server has changed"), now)
             };
             world
                 .coverage
@@ -82,17 +89,19 @@ impl Job {
         match self.survey.step(world.now.instant, &self.request, &server.writers()) {
             SurveyStep::Wait(outcome) => outcome,
             SurveyStep::Measure => {
+                // A row without an `xid` may be an old one that was rewritten. The later rows of its key must then
+                // follow it, so the range extends to the end of the table.
                 let repeats_keys = self.request.may_repeat_keys()
                     && rows.iter().any(|it| server.rows[*it].kind == RowKind::WithoutXid);
                 let last = if repeats_keys {
-                    server.visible(id).map(|it| it.0).max()
+                    server.visible(id).map(|(row, _)| row).max()
                 } else {
                     rows.last().copied()
                 };
                 let range =
                     rows.first().zip(last).map(|(first, last)| (*first as i64, last as i64));
                 self.survey.measured(Target {
-                    range: range.filter(|_| id.is_ordered()),
+                    range: if id.is_ordered() { range } else { None },
                     has_unordered: !id.is_ordered() && !rows.is_empty(),
                     writers_before: progress.snapshot.xmax,
                     progress,

@@ -1,4 +1,7 @@
-//! Everything that outlives a relay process: the server, the broker and the operator.
+//! Runs one *history*, or list of actions, of the PostgreSQL simulation, and holds everything that outlives a relay process.
+//!
+//! [`World`] applies the actions of the application, the server and the operator, and restarts the relay's processes and
+//! sessions. After the history comes the *drain*: all faults end, and the relay must finish its work in a limited number of rounds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -28,33 +31,45 @@ use crate::coverage::Coverage;
 use crate::fixtures::{METRICS, select};
 use crate::sinks::{Conditions, SharedClient};
 
-/// Repeated after a history until the relay is idle. The wait is the longest backoff.
+/// One round of the drain. The wait, in milliseconds, is the relay's longest backoff.
 const DRAIN_ROUND: [Action; 4] = [Action::Heal, Action::Run, Action::Wait(600_000), Action::Run];
 const DRAIN_ROUNDS: usize = 40;
+
+// These tell `Server::alter` whether a DDL statement conflicts with the table's open writers.
+const EXCLUSIVE_LOCK: bool = true;
+const NO_EXCLUSIVE_LOCK: bool = false;
+
+// These tell `Server::end_transaction` how a transaction ends.
+const COMMIT: bool = true;
+const ROLLBACK: bool = false;
 
 pub struct World<'h> {
     pub now: Now,
     pub server: Server,
     pub settings: Settings,
+    /// How the simulated broker behaves.
     pub conditions: Conditions,
-    /// Indexed by row.
+    /// What the checks know about each row, indexed by its ID.
     pub facts: Vec<RowFacts>,
-    /// By table OID and key.
+    /// The row that was delivered last, by table OID and key.
     pub last_records: BTreeMap<(u32, Key), RowId>,
-    /// The walsender sends only what the standby has, as `synchronized_standby_slots` ensures. Guarantee 3 needs that.
+    /// The walsender sends only what the standby has, as `synchronized_standby_slots` ensures. Parked events survive a
+    /// failover only then, so it is set for histories with poison events.
     pub is_synchronized: bool,
     /// The slot may be at a position that the stored state cannot explain.
     pub was_slot_disturbed: bool,
+    /// A failover has lost WAL records.
     pub has_lost_commits: bool,
-    /// See [`Action::MoveSlotAtReconnect`].
+    /// Another client will advance the slot during the reader's next reconnect.
     pub moves_slot: bool,
     pub stores_receipts: bool,
     pub fails_receipts: bool,
-    /// Those of the current process.
+    /// The receipts that the current process could not write, and whose rows the stored state does not exempt yet.
     pub discarded: DiscardedReceipts,
+    /// The current process has discarded receipts at some time.
     pub has_discarded: bool,
     pub coverage: Coverage<Reached>,
-    /// The position up to which the slot must be drained before it is dropped.
+    /// The end of the WAL at the switch to polling. The relay must stream up to here before it drops the slot.
     polls_from: Lsn,
     history: &'h [Action],
     actions_taken: usize,
@@ -65,25 +80,30 @@ pub struct World<'h> {
 /// What a process keeps between its sessions.
 #[derive(Default)]
 pub struct Process {
-    /// The digests of what its consecutive sessions have backfilled, and the last of these sessions.
+    /// The digests of the events that its consecutive sessions have backfilled, which the slot may deliver again.
     pub overlap: VecDeque<u64>,
+    /// The fencing epoch and the server run of its last session.
     pub last_session: Option<(u32, Incarnation)>,
     pub resume: Option<Resume>,
 }
 
-/// How far a lost stream had come.
+/// Where the next session can resume after a lost connection, if the timeline and the fencing epoch are unchanged.
 pub struct Resume {
     pub timeline: u32,
     pub epoch: u32,
+    /// The position of the last checkpoint that the session stored.
     pub stored: Lsn,
+    /// The position up to which all events were settled.
     pub position: Position,
 }
 
 pub struct Summary {
     pub coverage: Coverage<Reached>,
+    /// A hash of what happened, with which tests check that a run is deterministic.
     pub trace: u64,
 }
 
+/// Runs a history and its drain. Returns the first violated check as an error, which includes a panic.
 pub fn run(history: &[Action], prints_trace: bool) -> Checked<Summary> {
     let run = || {
         let mut world = World::new(history, prints_trace);
@@ -96,7 +116,7 @@ pub fn run(history: &[Action], prints_trace: bool) -> Checked<Summary> {
 
 impl<'h> World<'h> {
     fn new(history: &'h [Action], prints_trace: bool) -> Self {
-        let parks = |action: &Action| {
+        let writes_poison = |action: &Action| {
             matches!(
                 action,
                 Action::Insert(.., RowKind::Poison) | Action::Write(.., RowKind::Poison)
@@ -113,7 +133,7 @@ impl<'h> World<'h> {
             conditions: Conditions { partitions: 1, ..Conditions::default() },
             facts: Vec::new(),
             last_records: BTreeMap::new(),
-            is_synchronized: history.iter().any(parks),
+            is_synchronized: history.iter().any(writes_poison),
             was_slot_disturbed: false,
             has_lost_commits: false,
             stores_receipts: true,
@@ -131,30 +151,41 @@ impl<'h> World<'h> {
         world
     }
 
+    /// Sets up the publication, the slot and the stored state, as `pgoutbox init` does.
     fn init(&mut self) {
         self.publish(TableId::Orders);
         self.publish(TableId::Legacy);
         let mut state = State::default();
         state.checkpoint.position = self.server.create_slot();
         state.observe(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
-        state.oids().into_iter().for_each(|oid| state.rejoin(oid, &self.server.progress()));
+        // New tables start pinned, but these are empty and need no backfill.
+        for oid in state.oids() {
+            state.rejoin(oid, &self.server.progress());
+        }
         self.prepare_receipts(&mut state);
-        self.server.execute(Change::State(state, 0));
+        let epoch = 0;
+        self.server.execute(Change::State(state, epoch));
         self.server.replicated = self.server.wal.len();
     }
 
-    /// Plays the supervisor's part, until the process ends or the history has drained.
+    /// Starts a relay process, and opens sessions as its supervisor would, until it ends or the drain is complete.
     fn run_process(&mut self) -> Checked<Exit> {
-        (self.discarded, self.has_discarded) = Default::default();
+        self.discarded = DiscardedReceipts::default();
+        self.has_discarded = false;
+
         let config = self.settings.config();
         let journal = Journal::default();
         let metrics = METRICS.with(Arc::clone);
         let client = SharedClient::new(Broker::RabbitMq, self.conditions);
-        let (sink, mailbox) = (Box::new(client.clone()) as Sink, client.0.lock().mailbox.clone());
-        let mut dispatch = Dispatch::new(None, journal.clone(), 0);
+        let sink: Sink = Box::new(client.clone());
+        let mailbox = client.0.lock().mailbox.clone();
+        let max_rate = None;
+        let seed = 0;
+        let mut dispatch = Dispatch::new(max_rate, journal.clone(), seed);
         let sink_metrics = metrics.sink("rabbitmq").unwrap().clone();
         dispatch.add_sink("rabbitmq".to_owned(), sink, mailbox, sink_metrics, self.now.instant);
         let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, Vec::new());
+
         let mut process = Process::default();
         let settings = self.settings;
         loop {
@@ -177,7 +208,7 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Applies an action of the application, the server or the operator. Returns what that ends.
+    /// Applies an action of the application, the server or the operator. Returns an [`Exit`] if it ends the relay's process.
     pub fn apply(&mut self, action: Action) -> Option<Exit> {
         let server = &mut self.server;
         let settings = self.settings;
@@ -185,11 +216,12 @@ impl<'h> World<'h> {
             Action::Insert(connection, table, key, kind) => {
                 server.insert(Some(connection), table, key, kind);
             }
+            // Without a connection, the insert commits immediately.
             Action::Write(table, key, kind) => server.insert(None, table, key, kind),
             Action::Bulk(connection) => server.bulk(connection),
             Action::MoveSlotAtReconnect => self.moves_slot = true,
-            Action::Commit(connection) => server.end_transaction(connection, true),
-            Action::Rollback(connection) => server.end_transaction(connection, false),
+            Action::Commit(connection) => server.end_transaction(connection, COMMIT),
+            Action::Rollback(connection) => server.end_transaction(connection, ROLLBACK),
             Action::StartCommit(connection) => server.start_commit(connection),
             Action::Delete(nth) => {
                 let rows: Vec<_> = TableId::ALL.iter().flat_map(|it| server.visible(*it)).collect();
@@ -201,30 +233,37 @@ impl<'h> World<'h> {
             Action::Unrelated => _ = server.execute(Change::Other),
             Action::Publish(table) => self.publish(table),
             Action::Unpublish(table) => {
-                _ = server.alter(table, false, |it, _| it.published_by = None);
+                _ = server.alter(table, NO_EXCLUSIVE_LOCK, |it, _| it.published_by = None);
             }
             Action::CreateTenant => {
-                _ = server.alter(TableId::Tenant, false, |it, _| it.exists = true);
+                _ = server.alter(TableId::Tenant, NO_EXCLUSIVE_LOCK, |it, _| it.exists = true);
             }
             Action::Rename(TableId::Legacy) => {}
-            Action::Rename(table) => _ = server.alter(table, true, |it, _| it.is_renamed ^= true),
+            Action::Rename(table) => {
+                _ = server.alter(table, EXCLUSIVE_LOCK, |it, _| it.is_renamed = !it.is_renamed);
+            }
             Action::RenameColumn(table) => {
-                _ = server.alter(table, true, |it, _| it.lacks_column ^= true);
+                _ = server.alter(table, EXCLUSIVE_LOCK, |it, _| it.lacks_column = !it.lacks_column);
             }
             Action::Rewrite(table) => {
-                if server.alter(table, true, |it, _| it.version += 1) {
+                if server.alter(table, EXCLUSIVE_LOCK, |it, _| it.version += 1) {
                     server.execute(Change::Rewrite(table));
                 }
             }
-            Action::CrashServer(lost) => {
-                server.slot.truncate(server.slot.len().saturating_sub(lost).max(1));
+            Action::CrashServer(lost_updates) => {
+                // The slot returns to an earlier position, at most to the one at which it was created.
+                server.slot.truncate(server.slot.len().saturating_sub(lost_updates).max(1));
                 server.restart(server.wal.len());
             }
             Action::Failover(lag, has_slot) => {
                 let records = server.wal.len().saturating_sub(lag).max(server.replicated);
-                self.has_lost_commits |= records < server.wal.len();
+                if records < server.wal.len() {
+                    self.has_lost_commits = true;
+                }
                 self.coverage.mark_if(Reached::LaggingFailover, records < server.wal.len());
-                server.slot.retain(|_| has_slot);
+                if !has_slot {
+                    server.slot.clear();
+                }
                 server.restart(records);
                 // The standby may have the slot's position, but not the checkpoint that stores it.
                 self.was_slot_disturbed = true;
@@ -249,8 +288,11 @@ impl<'h> World<'h> {
                 self.coverage.mark(Reached::InvalidatedSlot);
                 return Some(Exit::Process);
             }
-            Action::ToggleLegacy => self.settings.omits_legacy ^= true,
-            Action::FollowRename => self.settings.lists_new_name = server.data.tables[0].is_renamed,
+            Action::ToggleLegacy => self.settings.omits_legacy = !settings.omits_legacy,
+            Action::FollowRename => {
+                self.settings.lists_new_name =
+                    server.data.tables[TableId::Orders as usize].is_renamed;
+            }
             Action::SwitchToPolling if settings.polls => {}
             Action::SwitchToPolling => {
                 let has_slot = server.data.state.checkpoint.source == Source::Slot;
@@ -259,7 +301,7 @@ impl<'h> World<'h> {
             }
             Action::Recover => self.recover(),
             Action::ToggleReceipts => {
-                self.stores_receipts ^= true;
+                self.stores_receipts = !self.stores_receipts;
                 return Some(Exit::Process);
             }
             Action::FailReceipts => self.fails_receipts = true,
@@ -271,7 +313,7 @@ impl<'h> World<'h> {
             Action::AcceptPoison(accepts) => self.conditions.accepts_poison = accepts,
             Action::Crash => return Some(Exit::Process),
             Action::Heal => self.heal(),
-            // These need a session.
+            // The session applies these actions.
             Action::Read(_)
             | Action::Flush
             | Action::Query(_)
@@ -285,7 +327,9 @@ impl<'h> World<'h> {
             | Action::LoseSource
             | Action::Stop => {}
         }
+
         self.facts.resize(self.server.rows.len(), RowFacts::default());
+        // A changed configuration restarts the process.
         (self.settings != settings).then_some(Exit::Process)
     }
 
@@ -293,7 +337,7 @@ impl<'h> World<'h> {
         self.settings.catalog(&self.server.data.tables, &state.oids())
     }
 
-    /// The stored state, as every command reads it.
+    /// Returns the stored state as every command reads it: without its progress if it was restored from a dump.
     pub fn stored_state(&self) -> State {
         let state = &self.server.data.state;
         if State::is_trusted(!self.server.data.is_copy) {
@@ -303,7 +347,7 @@ impl<'h> World<'h> {
         }
     }
 
-    /// Writes the state under a new epoch, which fences any running session.
+    /// Writes the state under a new epoch, which fences any running session. Returns the ID of that transaction.
     pub fn take_over(&mut self, state: State) -> u64 {
         self.server.execute(Change::State(state, self.server.data.epoch + 1))
     }
@@ -314,16 +358,16 @@ impl<'h> World<'h> {
         if !self.server.slot.is_empty()
             && state.oids().iter().any(|oid| state.pin_of(*oid).is_some())
         {
-            state
-                .oids()
-                .into_iter()
-                .for_each(|oid| state.edit_pin(oid, |pin| pin.repair = Repair::Requested));
+            for oid in state.oids() {
+                state.edit_pin(oid, |pin| pin.repair = Repair::Requested);
+            }
             self.take_over(state);
             self.coverage.mark(Reached::Recovered);
         }
     }
 
-    /// Runs `recover` for a missing slot, and plays a polling session that does nothing but replace the slot.
+    /// Creates a new slot if the old one is lost, as after `recover`, or if the relay has switched to polling. Polling itself
+    /// is not modeled, so the relay switches back immediately.
     fn repair_slot(&mut self) {
         let mut state = self.stored_state();
         if self.server.slot.is_empty() && state.checkpoint.source == Source::Slot {
@@ -332,9 +376,11 @@ impl<'h> World<'h> {
         if state.checkpoint.source == Source::Slot {
             return;
         }
+
         let was_lost = self.server.slot.is_empty();
         self.settings.polls = false;
         state.observe(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
+        // The slot may repeat rows that are read from the tables, up to a position that is not known yet.
         state.checkpoint.overlap_until = Lsn::new(u64::MAX);
         self.prepare_receipts(&mut state);
         self.take_over(state.clone());
@@ -344,34 +390,40 @@ impl<'h> World<'h> {
         self.coverage.mark(Reached::NewSlot);
     }
 
-    /// The rows committed from `position` on can now come only from their tables, so deleting them loses them.
+    /// Records that the slot will not deliver the rows committed from `position` on, so the checks excuse their loss if the
+    /// application deletes them.
     pub fn forfeit_deleted(&mut self, position: Lsn) {
         for record in self.server.wal.iter().skip(record_at(position)) {
             if let Change::Inserts(ids) = &record.change {
-                ids.iter().for_each(|id| self.facts[*id].is_only_in_table = true);
+                for id in ids {
+                    self.facts[*id].is_only_in_table = true;
+                }
             }
         }
     }
 
+    /// Adds the table to the publication, and creates it first if necessary.
     fn publish(&mut self, table: TableId) {
-        let publish = |it: &mut Definition, statement| {
-            (it.exists, it.published_by) = (true, it.published_by.or(Some(statement)));
+        let publish = |definition: &mut Definition, statement| {
+            definition.exists = true;
+            definition.published_by = definition.published_by.or(Some(statement));
         };
-        self.server.alter(table, false, publish);
+        self.server.alter(table, NO_EXCLUSIVE_LOCK, publish);
     }
 
+    /// Ends all faults, and repairs the tables, the publication and the configuration.
     fn heal(&mut self) {
         self.server.commit_all();
         for table in TableId::ALL {
             if self.server.data.tables[table as usize].exists {
-                self.server.alter(table, true, |it, _| it.lacks_column = false);
+                self.server.alter(table, EXCLUSIVE_LOCK, |it, _| it.lacks_column = false);
                 self.publish(table);
             }
         }
         self.conditions.accepts_poison = true;
         self.fails_receipts = false;
         self.settings.omits_legacy = false;
-        self.settings.lists_new_name = self.server.data.tables[0].is_renamed;
+        self.settings.lists_new_name = self.server.data.tables[TableId::Orders as usize].is_renamed;
     }
 
     /// Whether the last action has completed a round of the drain.
@@ -380,15 +432,18 @@ impl<'h> World<'h> {
         drained > 0 && drained.is_multiple_of(DRAIN_ROUND.len())
     }
 
-    /// Fails with `unfinished` if the drain takes too long.
-    pub fn next_action(&mut self, unfinished: &str) -> Checked<Action> {
+    /// Returns the next action of the history or the drain. Fails with `unfinished_reason` if the drain takes too long.
+    pub fn next_action(&mut self, unfinished_reason: &str) -> Checked<Action> {
         let action = match self.actions_taken.checked_sub(self.history.len()) {
             None => self.history[self.actions_taken],
             Some(nth) if nth < DRAIN_ROUNDS * DRAIN_ROUND.len() => {
                 DRAIN_ROUND[nth % DRAIN_ROUND.len()]
             }
             Some(_) => {
-                return Err(Violation { check: Check::Drain, detail: unfinished.to_owned() });
+                return Err(Violation {
+                    check: Check::Drain,
+                    detail: unfinished_reason.to_owned(),
+                });
             }
         };
         self.actions_taken += 1;
@@ -398,6 +453,7 @@ impl<'h> World<'h> {
         Ok(action)
     }
 
+    /// Adds `entry` to the hash of the run, and prints it if the trace is enabled.
     pub fn trace(&mut self, entry: impl Hash + Debug) {
         entry.hash(&mut self.trace);
         self.print(entry);

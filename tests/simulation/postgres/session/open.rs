@@ -1,4 +1,8 @@
-//! Plays the backend's part: takes over the stored state, and opens the source that it calls for.
+//! Opens a session in the PostgreSQL simulation, as the backend does: takes over the stored state, and starts the stream
+//! or the backfill that the state calls for.
+//!
+//! After a backfill, the slot may deliver the same events again. That stretch of the WAL is the *overlap*, in which the
+//! relay recognizes backfilled events by their digests. The *epoch* rises with each takeover, and fences earlier sessions.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -23,11 +27,11 @@ use crate::postgres::world::{Process, World};
 use crate::sinks::SharedClient;
 use crate::store::MemoryStore;
 
-/// Stands for the end of the WAL until a streaming session reads it.
+/// The end of the overlap during a backfill. The next streaming session replaces it with the end of the WAL.
 const UNKNOWN: Lsn = Lsn::new(u64::MAX);
 
 impl<'a, 'h> Session<'a, 'h> {
-    /// `None` if the preflight check fails.
+    /// Opens a session. Returns `None` if the preflight check fails, or if the relay switches to polling, which is not modeled.
     pub fn open(
         world: &'a mut World<'h>,
         process: &'a mut Process,
@@ -36,46 +40,57 @@ impl<'a, 'h> Session<'a, 'h> {
     ) -> Option<Self> {
         let settings = world.settings;
         let tables = &world.server.data.tables;
-        let is_readable =
-            settings.reads(TableId::Orders, tables[0]) && tables.iter().all(|it| !it.lacks_column);
-        if !(settings.is_covered(tables) || settings.polls && is_readable) {
+        let is_readable = settings.reads(TableId::Orders, tables[TableId::Orders as usize])
+            && tables.iter().all(|table| !table.lacks_column);
+        let passes_preflight = settings.is_covered(tables) || (settings.polls && is_readable);
+        if !passes_preflight {
             return None;
         }
+
         let config = settings.config();
         let slot = *world.server.slot.last().unwrap();
         let mut state = world.stored_state();
-        let resume = process.resume.take().filter(|it| {
-            (it.timeline, it.epoch) == (world.server.timeline, world.server.data.epoch)
-                && it.stored <= state.checkpoint.position
+        // The previous session's position holds only if there was no failover or takeover, and its checkpoint has survived.
+        let resume = process.resume.take().filter(|resume| {
+            (resume.timeline, resume.epoch) == (world.server.timeline, world.server.data.epoch)
+                && resume.stored <= state.checkpoint.position
         });
+
         let catalog = world.catalog(&state);
+        let is_upgraded = false;
         state.observe_slot(
             &SlotInfo { confirmed_flush_lsn: Some(slot), ..SlotInfo::default() },
-            false,
+            is_upgraded,
             world.now.wall,
         );
         state.observe(config.source.postgres().unwrap(), &catalog);
-        let action = next_session(config.source.postgres().unwrap(), &mut state, &catalog, true);
+        let has_usable_slot = true;
+        let action =
+            next_session(config.source.postgres().unwrap(), &mut state, &catalog, has_usable_slot);
         world.prepare_receipts(&mut state);
         if state.checkpoint.source == StateSource::Tables {
             world.take_over(state);
             return None;
         }
+
         world.trace(("session", action as u8, slot, state.checkpoint.position));
         world.coverage.mark_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
         world.coverage.mark_if(Reached::Drain, action == progress::Action::Drain);
         let drain = (action == progress::Action::Drain).then(|| snapshot(world));
-        let (fence, own_transactions, mut store, mut facts) =
+        let (fence, own_transactions, mut store, mut session_start) =
             take(world, process, &mut state, &catalog, action);
+
         let position = state.checkpoint.position;
-        let (start, repeated_from, source) = if action == progress::Action::Backfill {
+        // The slot may deliver parked events again from `redelivered_from` on. A backfill's source is created further
+        // down, because it must see the opened store.
+        let (start, redelivered_from, source) = if action == progress::Action::Backfill {
             let last_parked = store.rows.keys().copied().rfind(|place| place.commit_lsn < position);
             (backfill_start(position, last_parked), position.into(), None)
         } else {
             world.coverage.mark_if(Reached::Resumed, resume.is_some());
             let resume = resume.map_or(Lsn::ZERO, |it| it.position.lsn());
             let start = Position::from(untagged(slot).max(resume));
-            let overlap = overlap(process, &store, &state, start.lsn(), &mut facts);
+            let overlap = overlap(process, &store, &state, start.lsn(), &mut session_start);
             let tables = catalog.tables.values().cloned().collect();
             let owned = OwnedState { state, own_transactions, catalog: catalog.clone(), overlap };
             let guard = Guard::new(world, fence.clone(), owned, drain);
@@ -85,13 +100,17 @@ impl<'a, 'h> Session<'a, 'h> {
                 Some(Source::Stream(Box::new(Stream::new(world, guard, tables, resume)))),
             )
         };
-        let (lease, mut content) = store.open(repeated_from, &mut Barrier::of(action, world, true));
+
+        let is_write = true;
+        let (lease, mut content) =
+            store.open(redelivered_from, &mut Barrier::of(action, world, is_write));
         content.takes_receipts = world.stores_receipts;
-        content.start = facts.into();
+        content.start = session_start.into();
         world.server.execute(server::Change::Parked(Rc::new(store)));
         let source = source.unwrap_or_else(|| {
             Source::Backfill(Box::new(Backfill::new(world, catalog, fence.clone(), start)))
         });
+
         Some(Self {
             window: pipeline.window().clone(),
             core: Core::new(pipeline, start, Storage::Ready(content), world.now),
@@ -110,7 +129,8 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 }
 
-/// Raises the epoch, and prepares the parked events for the session.
+/// Stores the state under a new epoch, and prepares the parked events. Returns the session's fence, the transaction of
+/// that write, the store, and the information that the core needs at its start.
 fn take(
     world: &mut World<'_>,
     process: &mut Process,
@@ -120,24 +140,28 @@ fn take(
 ) -> (Fence, OwnTransactions, MemoryStore, SessionStart) {
     let checkpoint = &mut state.checkpoint;
     let has_overlap = checkpoint.position < checkpoint.overlap_until;
-    checkpoint.overlap_until = match checkpoint.overlap_until {
-        _ if action == progress::Action::Backfill => UNKNOWN,
-        UNKNOWN => world.server.wal_end(),
-        until => until,
-    };
+    if action == progress::Action::Backfill {
+        checkpoint.overlap_until = UNKNOWN;
+    } else if checkpoint.overlap_until == UNKNOWN {
+        checkpoint.overlap_until = world.server.wal_end();
+    }
     for (oid, _, name) in state.renames(catalog) {
         state.edit(oid, |entry| entry.name = name);
         world.coverage.mark(Reached::Renamed);
     }
+
     let mut own_transactions = OwnTransactions::default();
     own_transactions.remember(world.take_over(state.clone()));
     let fence = Fence { epoch: world.server.data.epoch, incarnation: world.server.incarnation() };
+    // The digests in memory stay valid only if this process ran the preceding session, and the server has not restarted.
     let previous = process.last_session.replace((fence.epoch, fence.incarnation.clone()));
     let continues_overlap =
         previous == Some((fence.epoch - 1, fence.incarnation.clone())) && has_overlap;
     if !continues_overlap {
         process.overlap.clear();
     }
+
+    // Parked events get their table's current shape and routes. Those that a backfill will read again are removed.
     let mut store = MemoryStore::clone(&world.server.data.parked);
     for parked in store.rows.values_mut() {
         if let Some(table) = catalog.tables.get(&world.server.rows[row_id(parked)].table.oid()) {
@@ -145,7 +169,9 @@ fn take(
         }
     }
     store.reroute(&world.settings.config());
-    catalog.tables.values().for_each(|table| release_copies(world, &mut store, state, table));
+    for table in catalog.tables.values() {
+        release_copies(world, &mut store, state, table);
+    }
     if action == progress::Action::Backfill {
         note_overtaken_events(world, &store, state, &fence);
     }
@@ -166,19 +192,22 @@ fn note_overtaken_events(
     }
 }
 
-/// The events that a backfill has settled, and that a stream from `start` may repeat.
+/// Returns the events that a backfill has settled, and that a stream from `start` may repeat. Keys whose repeated events
+/// must be sent anyway are added to `session_start`.
 fn overlap(
     process: &Process,
     store: &MemoryStore,
     state: &State,
     start: Lsn,
-    facts: &mut SessionStart,
+    session_start: &mut SessionStart,
 ) -> BackfillOverlap {
     let before = state.checkpoint.position.max(start);
     let until = state.checkpoint.overlap_until;
     let mut overlap = BackfillOverlap::new(process.overlap.iter().copied().collect(), until);
-    for event in store.rows.values().filter(|it| it.place.commit_lsn < before && start < until) {
-        overlap.add_stored(event, &mut facts.repeated_keys);
+    if start < until {
+        for event in store.rows.values().filter(|event| event.place.commit_lsn < before) {
+            overlap.add_stored(event, &mut session_start.repeated_keys);
+        }
     }
     overlap
 }
