@@ -1,4 +1,8 @@
-//! Runs the PostgreSQL resender on the simulated table, whose rows are the committed events.
+//! Drives the production `ResendMachine` in the core's simulation, and answers its queries from the committed events.
+//!
+//! A resend works in batches. It finds the next keys, has the core *watch* them for new events, lists their rows, and then
+//! reads and sends these in pages. Rows are ordered by their key's number, and then by their `place`, which here means the
+//! value of the table's order column. An event's ID is its index in commit order.
 
 mod waits;
 
@@ -24,34 +28,38 @@ use crate::incomplete::ResendFacts;
 use crate::session::Session;
 use crate::world::World;
 
+// Pages and batches are small, so that even a short resend has several.
 const PAGE: usize = 3;
 const BATCH_KEYS: usize = 3;
 const BATCH_ROWS: usize = 9;
 /// A resender that takes more steps without waiting is in a loop.
 pub const MAX_STEPS: usize = 2000;
 
-/// What PostgreSQL keeps.
+/// The state of resends that outlives a session: what PostgreSQL stores, and what the checks need to know about deletions.
 #[derive(Default)]
 pub struct StoredResend {
     pub job: Option<ResendJob>,
     pub incomplete: Vec<IncompleteEntry>,
     /// The events whose rows the application has deleted.
     pub deleted: BTreeSet<usize>,
-    /// Those that were already gone when a job listed their key, which is an exception to the guarantee.
+    /// The deleted events whose rows were already gone when a resend listed their key. A key need not end on one of these.
     pub unlisted: BTreeSet<usize>,
-    /// Rows in the middle of a key that continues in a new batch, which has forgotten the earlier destinations. Deleting one
-    /// is an exception too.
+    /// The events in the middle of a key that continues from an earlier batch. The new batch has forgotten the key's earlier
+    /// destinations, so the key need not end on one of these if it is deleted.
     pub continued: BTreeSet<usize>,
 }
 
+/// The resend worker of one session.
 pub struct Resender {
     machine: ResendMachine,
     sender: mpsc::Sender<ResendReport>,
     reports: mpsc::Receiver<ResendReport>,
-    /// A page that has not reached the core yet.
+    /// A page of events or a watch request that has not reached the core yet.
     order: Option<ResendOrder>,
+    /// A step that is waiting for commits to become visible, or for earlier events to be confirmed.
     pending: Option<PendingStep>,
     pub fails_next_query: bool,
+    /// The number of the key at which the current batch began.
     cursor_key: Option<i64>,
 }
 
@@ -70,6 +78,7 @@ impl Resender {
             world.now.instant,
         );
         let (sender, reports) = mpsc::channel(MAX_REPORTS);
+        // The first request only gives the core the incomplete keys, so its reply is not needed.
         let watch = WatchRequest {
             keys: Vec::new(),
             incomplete: machine.incomplete_keys(),
@@ -95,8 +104,9 @@ impl StoredResend {
 }
 
 impl Session<'_, '_> {
-    /// An even key stands for itself, and an odd one for all.
+    /// Requests a resend of `key` if it is even, or of all keys if it is odd.
     pub fn request_resend(&mut self, key: Key) {
+        // The request time identifies a resend, so each action gets a second of its own.
         let asked_at = Timestamp::from_micros(self.world.actions_taken as i64 * 1_000_000);
         let mut job = ResendJob {
             asked_at,
@@ -111,10 +121,13 @@ impl Session<'_, '_> {
     }
 
     pub fn cancel_resend(&mut self) {
-        self.world.resend.job.iter_mut().for_each(|it| it.is_canceled = true);
+        if let Some(job) = &mut self.world.resend.job {
+            job.is_canceled = true;
+        }
         self.resender.machine.on_wake();
     }
 
+    /// Lets the resender take up to `steps` steps, or fewer if it has to wait.
     pub fn run_resender(&mut self, steps: usize) -> Checked {
         for step in 1..=steps {
             ensure!(Drain, step < MAX_STEPS, "the resender never waits");
@@ -127,7 +140,7 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether it has more to do now.
+    /// Takes one step, and returns whether the resender can continue without waiting.
     fn step_resender(&mut self) -> Checked<bool> {
         if let Some(pending) = self.resender.pending.take() {
             return self.continue_wait(pending);
@@ -139,6 +152,7 @@ impl Session<'_, '_> {
             );
             self.resender.machine.on_report(report, self.world.now.instant);
         }
+
         let step = self.resender.machine.next_step(self.world.now);
         match &step {
             ResendStep::ListRows { xids, .. } | ResendStep::Read { xids, .. } => {
@@ -148,13 +162,14 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Returns whether the resender has more to do now.
+    /// Carries out `step`, and gives the machine the result. Returns whether the resender can continue without waiting.
     fn execute_resend_step(&mut self, step: ResendStep) -> Checked<bool> {
         let is_owner = self.is_owner();
         let world = &mut *self.world;
         let now = world.now.instant;
         let Resender { machine, sender, order, fails_next_query, cursor_key, .. } =
             &mut self.resender;
+
         match step {
             ResendStep::Wait(_) => return Ok(false),
             ResendStep::Save(..) if !is_owner => return Ok(false),
@@ -167,11 +182,11 @@ impl Session<'_, '_> {
                     reply,
                 };
                 self.step(Input::Resend(ResendOrder::Watch(watch)))?;
-                return Ok(watched
-                    .try_recv()
-                    .map(|it| self.resender.machine.on_watched(it))
-                    .is_ok());
+                let Ok(answer) = watched.try_recv() else { return Ok(false) };
+                self.resender.machine.on_watched(answer);
+                return Ok(true);
             }
+            // All remaining steps are queries.
             _ if std::mem::take(fails_next_query) => {
                 machine.on_error(&Failure::transient("connection lost"), now);
             }
@@ -184,6 +199,7 @@ impl Session<'_, '_> {
                 let layout = TableLayout {
                     oid: 1,
                     name,
+                    // The signature changes with the ordering key.
                     signature: world.routing.has_short_key.to_string(),
                 };
                 machine.on_tables(
@@ -198,7 +214,9 @@ impl Session<'_, '_> {
             ResendStep::FindKeys { cursor, awaits_backlog, .. } => {
                 *cursor_key = Some(cursor.key);
                 let mut keys = BTreeMap::new();
-                for row in world.select_rows(|it| (it.key, it.place) > (cursor.key, cursor.place)) {
+                for row in
+                    world.select_rows(|row| (row.key, row.place) > (cursor.key, cursor.place))
+                {
                     keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
                 }
                 let keys: Vec<_> = keys.into_values().take(BATCH_KEYS).collect();
@@ -207,32 +225,43 @@ impl Session<'_, '_> {
             }
             ResendStep::ListRows { keys, awaits_backlog, .. } => {
                 let mut rows = world.select_rows(|row| {
-                    keys.iter().any(|it| it.key == row.key && it.first <= row.place)
+                    keys.iter().any(|key| key.key == row.key && key.first <= row.place)
                 });
-                let last = rows.get(BATCH_ROWS - 1).map(|it| (it.key, it.place));
-                rows.retain(|it| last.is_none_or(|last| (it.key, it.place) <= last));
-                for pair in rows
-                    .windows(2)
-                    .filter(|it| it[0].key == it[1].key && Some(it[0].key) == *cursor_key)
-                {
-                    world.resend.continued.insert(pair[0].id.parse().unwrap());
+                // A full batch also includes the rows that share the place of its last row.
+                let last = rows.get(BATCH_ROWS - 1).map(|row| (row.key, row.place));
+                rows.retain(|row| last.is_none_or(|last| (row.key, row.place) <= last));
+                for pair in rows.windows(2) {
+                    let row = &pair[0];
+                    let next = &pair[1];
+                    if row.key == next.key && Some(row.key) == *cursor_key {
+                        world.resend.continued.insert(row.id.parse().unwrap());
+                    }
                 }
                 let result = Listing::Rows { rows, is_all: last.is_none() };
                 return self.finish_listing(result, awaits_backlog);
             }
             ResendStep::Read { rows, .. } => {
-                rows.iter().take(PAGE).for_each(|row| world.observe_resend_read(row));
-                let rows = rows.iter().take(PAGE).map(|it| world.read_row(it.id.parse().unwrap()));
+                for row in rows.iter().take(PAGE) {
+                    world.observe_resend_read(row);
+                }
+                let rows =
+                    rows.iter().take(PAGE).map(|row| world.read_row(row.id.parse().unwrap()));
                 *order = Some(ResendOrder::Send(machine.on_read(rows.collect(), now)));
             }
             ResendStep::Save(job, edits) => {
                 world.check_resend_save(job.as_deref(), &edits)?;
                 let stored = &mut world.resend;
                 let before = stored.incomplete.len();
-                edits.iter().for_each(|it| it.apply(&mut stored.incomplete));
+                for edit in &edits {
+                    edit.apply(&mut stored.incomplete);
+                }
                 world.coverage.mark_if(Reached::KeyRepaired, stored.incomplete.len() < before);
+
+                // Saving the job must not undo a cancellation that the machine has not seen yet.
                 let is_canceled = stored.job.as_ref().is_some_and(|it| it.is_canceled);
-                stored.job = job.map(|it| ResendJob { is_canceled, ..*it }).or(stored.job.take());
+                if let Some(job) = job {
+                    stored.job = Some(ResendJob { is_canceled, ..*job });
+                }
                 machine
                     .on_saved(if is_canceled { JobState::Canceled } else { JobState::Open }, now);
             }
@@ -242,9 +271,10 @@ impl Session<'_, '_> {
 }
 
 impl World<'_> {
-    /// Another ordering key gives the keys other numbers. Adjacent events share a place.
+    /// Returns the event's row as a resend lists it. Every two adjacent events share a place, to exercise ties.
     fn row(&self, id: usize) -> ResendRow {
         let key = self.wal.events[id].key;
+        // Key numbers start at 1, and each event without a key has its own. A changed ordering key negates them all.
         let number = i64::from(key) + 1 + if key == NO_KEY { id as i64 } else { 0 };
         ResendRow {
             key: if self.routing.has_short_key { -number } else { number },
@@ -253,11 +283,12 @@ impl World<'_> {
         }
     }
 
+    /// Returns the visible rows that match the job's filter and `condition`, in resend order. Records those that are deleted.
     fn select_rows(&mut self, condition: impl Fn(&ResendRow) -> bool) -> Vec<ResendRow> {
         let wanted =
-            self.resend.job.as_ref().and_then(|it| it.filter.key.as_ref()?.parse::<Key>().ok());
+            self.resend.job.as_ref().and_then(|job| job.filter.key.as_ref()?.parse::<Key>().ok());
         let ids = (0..self.wal.visible_events()).filter(|id| {
-            wanted.is_none_or(|it| it == self.wal.events[*id].key) && condition(&self.row(*id))
+            wanted.is_none_or(|key| key == self.wal.events[*id].key) && condition(&self.row(*id))
         });
         let (deleted, present): (Vec<_>, Vec<_>) =
             ids.partition(|id| self.resend.deleted.contains(id));
@@ -269,14 +300,16 @@ impl World<'_> {
 
     fn resend_key(&self, row: &ResendRow) -> ResendKey {
         let parts = key_parts(self.wal.events[row.id.parse::<usize>().unwrap()].key);
-        let parts = parts.as_ref().map(|it| &it[usize::from(self.routing.has_short_key)..]);
+        // The short ordering key omits the first part, which is the aggregate type.
+        let first_part = if self.routing.has_short_key { 1 } else { 0 };
+        let parts = parts.as_ref().map(|parts| &parts[first_part..]);
         ResendKey {
             key: row.key,
             ordering_key: parts.map(|it| ordering_hash("public", "outbox", it)),
             parts: parts
                 .into_iter()
                 .flatten()
-                .map(|it| String::from_utf8(it.as_ref()?.to_vec()).ok())
+                .map(|part| String::from_utf8(part.as_ref()?.to_vec()).ok())
                 .collect(),
             first: row.place,
         }

@@ -1,4 +1,6 @@
-//! The part of the configuration that changes within a history.
+//! Holds the sink names, routes and ordering key of the core's simulation, which can change during a run.
+//!
+//! There are two brokers, and each topic has one route to one of them.
 
 use crate::actions::{Broker, Edit, Kind, TOPICS, Topic};
 use crate::fixtures::SINKS;
@@ -9,39 +11,55 @@ pub struct Routing {
     /// The ordering key is the aggregate ID without the aggregate type.
     pub has_short_key: bool,
     is_renamed: bool,
+    /// For each topic, whether its route leads to the other broker than at first.
     is_moved: [bool; TOPICS],
+    /// For each topic, whether its route has been removed.
     is_removed: [bool; TOPICS],
 }
 
 impl Routing {
+    /// Returns a distinct number for each route's topic and broker, by which a resend notices changed routes.
     pub fn route_hashes(&self) -> Vec<u32> {
         (0..TOPICS)
-            .filter(|it| !self.is_removed[*it])
-            .map(|it| 2 * it as u32 + u32::from(self.is_moved[it]))
+            .filter(|topic| !self.is_removed[*topic])
+            .map(|topic| 2 * topic as u32 + u32::from(self.is_moved[topic]))
             .collect()
     }
 
+    /// Applies a change of the configuration, or undoes it if it is in effect.
     pub fn apply(&mut self, edit: Edit) {
-        match edit {
-            Edit::RenameSinks => self.is_renamed ^= true,
-            Edit::MoveRoute(topic) => self.is_moved[topic] ^= true,
-            Edit::RemoveRoute(topic) => self.is_removed[topic] ^= true,
-            Edit::ChangeKey => self.has_short_key ^= true,
-        }
+        let flag = match edit {
+            Edit::RenameSinks => &mut self.is_renamed,
+            Edit::MoveRoute(topic) => &mut self.is_moved[topic],
+            Edit::RemoveRoute(topic) => &mut self.is_removed[topic],
+            Edit::ChangeKey => &mut self.has_short_key,
+        };
+        *flag = !*flag;
     }
 
-    /// After a rename, one old name is unknown and the other belongs to a different sink.
+    /// Returns the name of the broker's sink. A rename gives each sink the next name in the list, so that one old name
+    /// becomes unknown and the other belongs to a different sink.
     pub fn sink_name(self, broker: Broker) -> &'static str {
-        SINKS[broker as usize + usize::from(self.is_renamed)]
+        let index = broker as usize;
+        if self.is_renamed { SINKS[index + 1] } else { SINKS[index] }
     }
 
+    /// Returns the broker to which the topic is routed, or `None` if its route has been removed.
     pub fn broker(self, topic: Topic) -> Option<Broker> {
-        let index = Broker::of(topic) as usize ^ usize::from(self.is_moved[topic]);
-        (!self.is_removed[topic]).then_some(Broker::ALL[index])
+        if self.is_removed[topic] {
+            return None;
+        }
+        let initial = Broker::of(topic);
+        let other = match initial {
+            Broker::Kafka => Broker::RabbitMq,
+            Broker::RabbitMq => Broker::Kafka,
+        };
+        Some(if self.is_moved[topic] { other } else { initial })
     }
 
+    /// Returns whether no route matches the event. A filtered event has a route of its own, which is never removed.
     pub fn is_unmatched(self, event: &Event) -> bool {
         event.kind == Kind::Unmatched
-            || event.kind != Kind::Filtered && self.is_removed[event.topic]
+            || (event.kind != Kind::Filtered && self.is_removed[event.topic])
     }
 }

@@ -1,4 +1,17 @@
-//! Each fault that can be injected into the core fails the expected check, and shrinks to a short history.
+//! Proves that the core's simulation detects each sabotage: some *history* (settings and actions) passes without the
+//! deliberate bug, and violates the expected check with it.
+//!
+//! The scripted histories use these actions:
+//!
+//! - `Insert(key, topic, kind)` writes an event. Topics 0 and 1 are Kafka's, and 2 and 3 RabbitMQ's or the webhook's.
+//! - `Run` lets the source, the sinks and the store do their pending work, and `Wait` takes milliseconds.
+//! - `Deny` and `Allow` make a topic fail and recover. `Isolate` degrades one under load, and `Heal` ends all faults.
+//! - `Resend(key)` starts a resend of that key. While one runs, it advances that one, by more steps for a higher number.
+//! - `Takeover` freezes the relay, which is *superseded* by another, and resumes when that one exits.
+//! - `LoseStandby` makes new commits invisible to queries, although the slot streams them.
+//! - `ReadTable(n)` starts a backfill of n events, and `DeleteRow(n)` deletes the row that has n newer ones.
+//!
+//! A resend *lists* a key or a table as incomplete, which *excuses* it from ending on its newest event.
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
@@ -6,6 +19,7 @@ use crate::actions::{Action, Broker, Degradation, Edit, History, Kind, Setting};
 use crate::checks::Check;
 use crate::{DEFAULT_HISTORIES, generate, producer_expiry, shrink, world};
 
+/// A generated history must catch each of these bugs, and must shrink to at most 20 actions.
 #[test]
 fn every_sabotage_of_the_core_is_caught() {
     for (fault, check) in [
@@ -29,7 +43,8 @@ fn every_sabotage_of_the_core_is_caught() {
         THREAD_FAULT.set(Some(fault));
         let caught = (0..DEFAULT_HISTORIES).map(generate::history).find_map(|history| {
             let violation = world::run(&history).err().filter(|it| it.check == check)?;
-            Some(shrink::shrink(history, violation).0)
+            let (shrunk, _) = shrink::shrink(history, violation);
+            Some(shrunk)
         });
         THREAD_FAULT.set(None);
         let history = caught.unwrap_or_else(|| panic!("{fault:?} was not caught"));
@@ -40,13 +55,18 @@ fn every_sabotage_of_the_core_is_caught() {
 
 #[test]
 fn timeliness_needs_each_mechanism() {
-    for (fault, how) in [
+    for (fault, degradation) in [
         (Fault::NeverOpenBreaker, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Throttles),
         (Fault::ShareBackoff, Degradation::FailsKeys(0)),
     ] {
-        is_caught(fault, Check::Timeliness, Setting::Webhook, &[&[Action::Isolate(2, how)]]);
+        is_caught(
+            fault,
+            Check::Timeliness,
+            Setting::Webhook,
+            &[&[Action::Isolate(2, degradation)]],
+        );
     }
 }
 
@@ -235,7 +255,7 @@ fn a_resend_does_not_wait_for_the_transaction_of_a_backfilled_row() {
     use Action::*;
     let begin_resend = [Insert(2, 2, Kind::Valid), Run, Run, SavePosition, Resend(2), Resend(2)];
     let backfill = [Insert(2, 2, Kind::Valid), Commit, ReadTable(1), RunSource];
-    // Only a canceled resend lists rows before the backfill has ended.
+    // Only a canceled resend queries its rows before the backfill has ended.
     let continue_resend = [CancelResend, Resend(2), Resend(2)];
     is_caught(
         Fault::AwaitPolledXids,
@@ -254,6 +274,7 @@ fn a_resend_does_not_overtake_the_backlog() {
     is_caught(Fault::IgnoreBacklog, Check::Order, Setting::Webhook, &[&backlog, &resend]);
 }
 
+/// Kafka forgets a producer whose records have old timestamps, and then no longer keeps its batches in order.
 #[test]
 fn old_records_need_a_single_batch_in_flight() {
     for parts in [producer_expiry::OLD_RECORDS, producer_expiry::LONG_OUTAGE] {
@@ -282,6 +303,7 @@ fn a_report_without_an_offset_proves_no_delivery() {
     );
 }
 
+/// Asserts that the concatenated `parts` pass without `fault`, and violate `check` with it.
 #[track_caller]
 fn is_caught(fault: Fault, check: Check, setting: Setting, parts: &[&[Action]]) {
     let history = History { settings: vec![setting], actions: parts.concat() };

@@ -1,4 +1,8 @@
-//! Plays the driver's part: turns actions into inputs of the core, and checks the effects of every step.
+//! Replaces the relay's driver in the core's simulation: turns actions into inputs of the core, and checks every step.
+//!
+//! After the last action comes the *drain*, in which all faults end and the relay must finish its work. A *table read*
+//! simulates a backfill. A relay is *superseded* once another process has taken over. An event's ID is its index in commit
+//! order. `ensure!` returns a violation of the named check, and `coverage` only counts the situations that were reached.
 
 mod outage;
 mod progress;
@@ -30,11 +34,19 @@ use crate::store;
 use crate::worker::Worker;
 use crate::world::World;
 
+/// How many steps a new resend takes before the next action.
+const INITIAL_RESEND_STEPS: usize = 6;
+
+/// What follows the end of a session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
+    /// The source was lost, and the next session resumes at this position.
     Reconnect(Position),
+    /// The next session starts at the slot's position.
     Reopen,
+    /// The process ends.
     Process,
+    /// The drain is complete, which ends the simulation.
     Drained,
 }
 
@@ -43,6 +55,7 @@ pub struct Session<'a, 'h> {
     pub resender: Resender,
     core: Core<'a>,
     effects: Effects,
+    /// The simulated sink clients, indexed by `Broker`.
     clients: &'a [SharedClient; 2],
     schema: &'a mut LoadedSchema,
     window: Window,
@@ -50,10 +63,11 @@ pub struct Session<'a, 'h> {
     worker: Worker,
     /// An upper bound on the events in the core that came from the store, a resend or the lookahead.
     extra_events: usize,
-    /// The end of the IDs that the core read before it began to look ahead.
+    /// The ID after the last event that the core has read, not counting those of the lookahead.
     taken_until: usize,
     /// Whether the operator's last request was a skip.
     is_skipping: bool,
+    /// An action that ends the session without the core's decision, such as a crash, sets this.
     exit: Option<Exit>,
 }
 
@@ -84,7 +98,9 @@ impl<'a, 'h> Session<'a, 'h> {
         }
     }
 
+    /// Applies actions until the session ends. Fails if a check is violated, or if the drain takes too long.
     pub fn run(mut self) -> Checked<Exit> {
+        // The resender's first step gives the core the incomplete keys.
         self.run_resender(1)?;
         while let Some(action) = self.world.next_action() {
             self.apply(action)?;
@@ -109,10 +125,12 @@ impl<'a, 'h> Session<'a, 'h> {
         })
     }
 
+    /// Passes one input to the core, carries out the effects, and checks the confirmed position and the memory limit.
     pub fn step(&mut self, input: Input<'_>) -> Checked {
         if self.effects.end.is_some() {
             return Ok(());
         }
+
         self.extra_events += match &input {
             Input::Store(StoreAnswer::Loaded(Ok(pages))) => {
                 pages.iter().map(|page| page.events.len()).sum()
@@ -124,17 +142,20 @@ impl<'a, 'h> Session<'a, 'h> {
         // The core keeps no event of a final batch.
         let is_final = matches!(input, Input::FinalBatch(_));
         let before = self.effects.confirm;
+
         self.core.step(self.world.now, input, &mut self.effects);
         self.core.check_invariants();
         self.observe_sinks()?;
         for job in std::mem::take(&mut self.effects.store_jobs) {
             self.submit(job)?;
         }
+
         // After a takeover the old connection is closed, so its confirmations go nowhere.
         if self.effects.confirm != before && self.is_owner() {
             self.world.trace(("confirm", self.effects.confirm));
             self.world.check_confirmation(&self.stream, before, self.effects.confirm)?;
         }
+
         let held = self.core.unsettled();
         self.extra_events = self.extra_events.min(held);
         self.world
@@ -171,9 +192,12 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Write(broker, nth) => self.with_client(broker, |it| it.write(nth))?,
             Action::Ack(broker, nth) => self.with_client(broker, |it| it.ack(nth))?,
             Action::AckOnly(broker, nth) => {
-                self.with_client(broker, |it| {
-                    (0..it.in_flight()).for_each(|_| it.write(0));
-                    it.ack(nth);
+                self.with_client(broker, |client| {
+                    // Index 0 selects the oldest message that is not written yet.
+                    for _ in 0..client.in_flight() {
+                        client.write(0);
+                    }
+                    client.ack(nth);
                 })?;
                 self.take_reports()?;
             }
@@ -192,12 +216,18 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Deny(topic) => self.change(|it| it.is_denied[topic] = true),
             Action::Unavailable(topic) => self.change(|it| it.is_unavailable[topic] = true),
             Action::Allow(topic) => {
-                self.change(|it| (it.is_denied[topic], it.is_unavailable[topic]) = (false, false));
+                self.change(|conditions| {
+                    conditions.is_denied[topic] = false;
+                    conditions.is_unavailable[topic] = false;
+                });
                 self.change(|it| it.degraded[topic] = None);
             }
             Action::Degrade(topic, how) => self.change(|it| it.degraded[topic] = Some(how)),
             Action::Isolate(topic, how) => self.isolate(topic, how)?,
-            Action::Outage(broker, events) => _ = self.outage(broker, events, false)?,
+            Action::Outage(broker, events) => {
+                let is_down = false;
+                self.outage(broker, events, is_down)?;
+            }
             Action::LongOutage(broker, events, is_down) => {
                 self.long_outage(broker, events, is_down)?;
             }
@@ -234,8 +264,9 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::SkipUndeliverable => self.request(self.skip_undeliverable())?,
             Action::Resend(key) if !self.world.resend.is_open() => {
                 self.request_resend(key);
-                self.run_resender(6)?;
+                self.run_resender(INITIAL_RESEND_STEPS)?;
             }
+            // While a resend is running, the key only varies the number of steps.
             Action::Resend(key) => self.run_resender(1 + 2 * usize::from(key))?,
             Action::CancelResend => self.cancel_resend(),
             Action::FailResendQuery => self.resender.fails_next_query = true,
@@ -262,14 +293,23 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.exit = Some(Exit::Process);
             }
             Action::Takeover => {
+                // This process loses its lease and freezes, so its messages in flight may arrive late.
                 self.core.set_owned_until(Some(self.world.now));
                 for id in self.clients.iter().flat_map(|it| it.0.lock().events_in_flight()) {
-                    self.world.facts.get_mut(id).into_iter().for_each(|it| it.may_be_late = true);
+                    if let Some(facts) = self.world.facts.get_mut(id) {
+                        facts.may_be_late = true;
+                    }
                 }
-                self.clients.iter().for_each(|client| client.0.lock().supersede());
+                for client in self.clients {
+                    client.0.lock().supersede();
+                }
+
+                // The successor takes the following actions. This process resumes after it, unless the simulation is over.
                 self.world.frozen_processes += 1;
-                self.exit = Some(self.world.run_process()?).filter(|exit| *exit == Exit::Drained);
+                let successor_exit = self.world.run_process()?;
+                self.exit = (successor_exit == Exit::Drained).then_some(Exit::Drained);
                 self.world.frozen_processes -= 1;
+                // The empty change gives this process's clients the conditions that have changed meanwhile.
                 self.change(|_| {});
             }
             // The frozen process would resume with its old routes, but the checks know only one configuration.
@@ -287,25 +327,30 @@ impl<'a, 'h> Session<'a, 'h> {
         Ok(())
     }
 
+    /// Ends all faults. The relay then continues its resend, or loses its source if it is superseded.
     fn heal(&mut self) -> Checked {
         self.world.commit();
         self.world.wal.restore_standby();
-        (0..3).for_each(|_| self.schema.refresh(self.world.now.instant));
-        self.change(|it| {
-            *it = Conditions {
+        // Three calls are enough to complete a pending refresh, and to begin and complete another.
+        for _ in 0..3 {
+            self.schema.refresh(self.world.now.instant);
+        }
+        self.change(|conditions| {
+            *conditions = Conditions {
                 accepts_poison: true,
-                has_kafka_batches: it.has_kafka_batches,
-                producer_expiry_minutes: it.producer_expiry_minutes,
-                record_age_minutes: it.record_age_minutes,
-                is_leaky: it.is_leaky,
-                is_webhook: it.is_webhook,
-                partitions: it.partitions,
+                has_kafka_batches: conditions.has_kafka_batches,
+                producer_expiry_minutes: conditions.producer_expiry_minutes,
+                record_age_minutes: conditions.record_age_minutes,
+                is_leaky: conditions.is_leaky,
+                is_webhook: conditions.is_webhook,
+                partitions: conditions.partitions,
                 ..Conditions::default()
             }
         });
         if self.is_owner() { self.run_resender(MAX_STEPS) } else { self.apply(Action::LoseSource) }
     }
 
+    /// Returns why the drain is not complete, or `None` if it is.
     fn undrained(&self) -> Option<&'static str> {
         let reasons = [
             (self.core.unsettled() > 0, "events remain in memory"),
@@ -319,6 +364,7 @@ impl<'a, 'h> Session<'a, 'h> {
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
+    /// Ends the session as the core has decided, and confirms the final position if the source is still connected.
     fn finish(&mut self, end: &End) -> Checked<Exit> {
         let (settled, unrecorded) = self.core.resume_point();
         if matches!(end, End::SourceLost(_)) {
@@ -329,6 +375,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.world.check_confirmation(&self.stream, self.effects.confirm, settled)?;
             }
         }
+
         let resume = if self.is_owner() { settled } else { self.world.wal.slot };
         let (situation, exit) = match end {
             End::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
@@ -337,6 +384,7 @@ impl<'a, 'h> Session<'a, 'h> {
             End::Exit(failure) => panic!("exited without `on_halt: exit`: {failure}"),
         };
         self.world.coverage.mark(situation);
+
         if self.core.is_connected() {
             while (self.core.is_idle() || self.core.awaits_barrier())
                 && let Some(batch) = self.next_batch(MAX_BATCH)
@@ -357,6 +405,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.core.is_running()
     }
 
+    /// Returns whether this session still owns the stream, and so is not superseded.
     pub fn is_owner(&self) -> bool {
         self.world.store.is_held_by(self.worker.lease)
     }
@@ -367,6 +416,7 @@ impl<'a, 'h> Session<'a, 'h> {
         }
     }
 
+    /// Reads up to `limit` changes, if there are any and the window has room. A batch reserves only a nominal byte.
     fn next_batch(&mut self, limit: usize) -> Option<Batch> {
         if !self.is_owner() || self.stream.received() == self.world.wal.source_end() {
             return None;
@@ -377,7 +427,7 @@ impl<'a, 'h> Session<'a, 'h> {
         })
     }
 
-    /// Returns whether the core took a batch.
+    /// Offers the core a batch of up to `limit` changes, and returns whether it took one.
     fn read(&mut self, limit: usize) -> Checked<bool> {
         if self.effects.end.is_none()
             && self.core.accepts_batch()
@@ -389,9 +439,12 @@ impl<'a, 'h> Session<'a, 'h> {
         Ok(false)
     }
 
+    /// Advances the clock, and fires the core's timer and its periodic tick if they are due.
     fn wait(&mut self, duration: Duration) -> Checked {
         self.world.wait(duration);
-        self.clients.iter().for_each(|client| client.0.lock().wait(duration));
+        for client in self.clients {
+            client.0.lock().wait(duration);
+        }
         if self.effects.wake_at.is_some_and(|at| at <= self.world.now.instant) {
             self.step(Input::Wake)?;
         }
@@ -404,6 +457,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 .is_none()
                 .then(|| RetainedLog { end: wal.end(), budget: WAL_BUDGET });
             self.step(Input::Tick(Health { is_exhausted, log, ..Health::default() }))?;
+
             self.world
                 .coverage
                 .mark_if(Reached::WalPressure, self.budget_state() == BudgetState::Parking);
@@ -411,18 +465,23 @@ impl<'a, 'h> Session<'a, 'h> {
                 .coverage
                 .mark_if(Reached::ParkingCapped, self.budget_state() == BudgetState::Capped);
             let mut sinks = self.effects.status.iter().flat_map(|it| &it.sinks);
-            let is_open =
-                sinks.any(|it| it.open_breakers.iter().any(|it| it.reason.contains("no response")));
+            let is_open = sinks.any(|sink| {
+                sink.open_breakers.iter().any(|breaker| breaker.reason.contains("no response"))
+            });
             self.world.coverage.mark_if(Reached::BreakerOpen, is_open);
         }
         Ok(())
     }
 
+    /// Changes how the brokers behave, and updates the clients.
     fn change(&mut self, change: impl FnOnce(&mut Conditions)) {
         change(&mut self.world.conditions);
-        self.clients.iter().for_each(|client| client.0.lock().update(self.world.conditions));
+        for client in self.clients {
+            client.0.lock().update(self.world.conditions);
+        }
     }
 
+    /// Applies `act` to the broker's client, and checks the messages that the broker has stored as a result.
     fn with_client(&mut self, broker: Broker, act: impl FnOnce(&mut Client)) -> Checked {
         let mut client = self.clients[broker as usize].0.lock();
         act(&mut client);
@@ -431,6 +490,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.observe_sinks()
     }
 
+    /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the core the reports.
     fn run_sink(&mut self, broker: Broker) -> Checked {
         self.with_client(broker, |client| {
             for _ in 0..client.in_flight() {
@@ -451,18 +511,16 @@ impl<'a, 'h> Session<'a, 'h> {
     fn observe_sinks(&mut self) -> Checked {
         let before = self.world.messages.len();
         for client in self.clients {
-            client
-                .0
-                .lock()
-                .observations
-                .drain(..)
-                .try_for_each(|it| self.world.observe_sink(it))?;
+            for observation in client.0.lock().observations.drain(..) {
+                self.world.observe_sink(observation)?;
+            }
         }
         let is_stale = self.world.messages.len() > before && !self.is_owner();
         self.world.coverage.mark_if(Reached::WriteAfterTakeover, is_stale);
         Ok(())
     }
 
+    /// Queues a store job, and checks that the core limits its pending jobs of that kind.
     fn submit(&mut self, job: StoreJob) -> Checked {
         let id = |place: &Place| self.id(place);
         let (name, ids): (_, Vec<usize>) = match &job {
@@ -479,15 +537,18 @@ impl<'a, 'h> Session<'a, 'h> {
             }
         };
         self.world.trace((name, ids));
+
         let pending =
             self.worker.jobs.iter().filter(|other| discriminant(*other) == discriminant(&job));
-        // A removal does not wait for the answer to an earlier write of receipts.
-        let is_first = pending.count() <= usize::from(matches!(job, StoreJob::Record(_)));
+        // Two writes of receipts may be pending, because the one before a removal does not wait for an earlier one.
+        let max_pending = if matches!(job, StoreJob::Record(_)) { 2 } else { 1 };
+        let is_within_limit = pending.count() < max_pending;
         ensure!(
             Memory,
-            is_first || matches!(job, StoreJob::Refuse(..)),
+            is_within_limit || matches!(job, StoreJob::Refuse(..)),
             "two `{name}` jobs are pending"
         );
+
         self.world
             .coverage
             .mark_if(Reached::Retried, matches!(job, StoreJob::Ask(ParkedRequest::Retry(_))));
@@ -503,6 +564,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.world.check_store()
     }
 
+    /// Gives the core the store's next answer. If that completes a skip, checks the reply to the operator.
     fn answer(&mut self) -> Checked {
         let Some(answer) = self.worker.answers.pop_front() else { return Ok(()) };
         self.world.coverage.mark_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
@@ -511,12 +573,14 @@ impl<'a, 'h> Session<'a, 'h> {
             let is_ahead = self.core.awaits_barrier() && position > self.stream.received();
             self.world.coverage.mark_if(Reached::DurableAheadOfStream, is_ahead);
         }
+
         let affected = match &answer {
             StoreAnswer::Asked(Ok((places, _))) => places.iter().map(|it| self.id(it)).collect(),
             _ => Vec::new(),
         };
         let in_flight: Vec<_> =
             self.clients.iter().flat_map(|it| it.0.lock().events_in_flight()).collect();
+
         self.effects.reply = None;
         self.step(Input::Store(answer))?;
         match self.effects.reply.take() {
@@ -541,24 +605,28 @@ impl<'a, 'h> Session<'a, 'h> {
         (0..self.worker.answers.len()).try_for_each(|_| self.answer())
     }
 
+    /// Passes an operator's request to the core, if there is one and the core accepts requests.
     fn request(&mut self, request: Option<ParkedRequest>) -> Checked {
-        let Some(request) = request.filter(|_| self.core.accepts_request()) else { return Ok(()) };
+        let Some(request) = request else { return Ok(()) };
+        if !self.core.accepts_request() {
+            return Ok(());
+        }
         self.is_skipping = matches!(request, ParkedRequest::Skip { .. });
         self.step(Input::Request(request))
     }
 
-    /// An event that an operator can know from the log or from `parked list`.
+    /// Returns the ID of one of the events that an operator can know from the log or from `parked list`.
     fn troubled_event(&self, nth: usize) -> Option<usize> {
         let World { wal, store, facts, .. } = &*self.world;
-        let is_troubled = |id: &usize| {
+        let is_rejected_or_stored = |id: &usize| {
             facts[*id].was_rejected && !facts[*id].is_settled()
                 || store.rows.contains_key(&wal.events[*id].place)
         };
-        select((0..self.stream.events.end).filter(is_troubled), nth)
+        select((0..self.stream.events.end).filter(is_rejected_or_stored), nth)
     }
 
-    /// Selects unroutable events, and dead letters that fill a small store. A request reconciles the core's queues, so a
-    /// needless one could hide a stall.
+    /// Builds a request to skip the unroutable events, and dead letters that fill a small store. Returns `None` if there are
+    /// none, because any request makes the core reconcile its queues with the store, which could hide a stall.
     fn skip_undeliverable(&self) -> Option<ParkedRequest> {
         let World { wal, store, .. } = &*self.world;
         let needs_skip = |id: &usize| {

@@ -1,4 +1,8 @@
-//! The two waits of the resender's queries: for streamed transactions to become visible, and for the table's backlog.
+//! Simulates the two waits around a resend's queries.
+//!
+//! Before a query, the resend waits until the transactions that the slot has streamed are visible, or it would miss
+//! their rows. After listing keys or rows, it may wait until the table's existing rows (its *backlog*) are confirmed, or
+//! it would overtake them. The methods return whether the resender can continue, and an error if a check is violated.
 
 use std::time::Duration;
 
@@ -28,23 +32,29 @@ pub(super) enum Awaited {
     Backlog { events: usize, result: Listing },
 }
 
+/// The result of a query for the keys or rows of the next batch.
 pub(super) enum Listing {
     Keys(Vec<ResendKey>),
-    Rows { rows: Vec<ResendRow>, is_all: bool },
+    /// `is_all` is false if the batch's size limit may have cut off further rows.
+    Rows {
+        rows: Vec<ResendRow>,
+        is_all: bool,
+    },
 }
 
 impl Session<'_, '_> {
-    /// Returns whether the wait is already over.
+    /// Starts a wait, which ends immediately if its condition already holds.
     pub(super) fn begin_wait(&mut self, awaited: Awaited) -> Checked<bool> {
         if let Awaited::Visibility { xids, .. } = &awaited {
-            // Simulated table reads end, but a polling session would wait forever.
+            // Backfilled rows have this ID, which never becomes visible. A simulated backfill ends anyway, but a real
+            // polling session would wait forever.
             let is_endless = xids.contains(&FOREIGN_XID);
             ensure!(Drain, !is_endless, "the resender waits for a transaction of another server");
         }
         self.continue_wait(PendingStep { awaited, deadline: self.world.now.instant + TIMEOUT })
     }
 
-    /// Returns whether the wait is over.
+    /// Completes the step if its condition holds, fails it after its deadline, and otherwise keeps it pending.
     pub(super) fn continue_wait(&mut self, pending: PendingStep) -> Checked<bool> {
         let now = self.world.now.instant;
         let situation = match pending.awaited {
@@ -61,6 +71,7 @@ impl Session<'_, '_> {
             Awaited::Backlog { .. } => Reached::ResendAwaitedBacklog,
         };
         self.world.coverage.mark(situation);
+
         if now < pending.deadline {
             self.resender.pending = Some(pending);
             return Ok(false);
@@ -79,6 +90,8 @@ impl Session<'_, '_> {
             self.return_listing(result);
             return Ok(true);
         }
+
+        // Event IDs count from 0 in commit order, so the backlog is all events up to the newest existing row.
         let deleted = &self.world.resend.deleted;
         let newest_row = (0..self.world.wal.visible_events()).rfind(|id| !deleted.contains(id));
         let events = newest_row.map_or(0, |id| id + 1);
