@@ -1,5 +1,7 @@
-//! Finds out which [`Deployment`] a stored relay belongs to, and keeps printing trials away from
-//! the position of a relay that delivers.
+//! Finds out which [`Deployment`] a stored relay belongs to: whether it is configured or a trial, and which sinks it has.
+//!
+//! A *printing trial* is a trial that only prints events to standard output. It must never advance the position of a
+//! relay that delivers to a broker, because the broker would miss those events.
 //!
 //! `run --url` makes its choice before it starts, but a production relay of the same name can be
 //! set up later. So every session checks again, while it holds the lock on the relay's row.
@@ -16,14 +18,14 @@ use crate::postgres::replication::slot;
 use crate::primitives::failure::Failure;
 
 impl Stored {
-    /// The recorded deployment. For the state of an earlier release, it is inferred from receipts.
+    /// Returns the recorded deployment. An earlier release recorded none, so it is then inferred from receipts.
     pub async fn deployment(&self, session: &SqlSession) -> Result<Deployment, Failure> {
         if let Some(recorded) = self.recorded_deployment() {
             return Ok(recorded.clone());
         }
         // With `receipts: off`, the newest receipts are those of an earlier deployment.
         let writes_receipts = self.current().is_some_and(|state| state.registry.receipts.is_some());
-        let access = ReceiptAccess::read(session, None).await?;
+        let access = ReceiptAccess::read(session, /* role */ None).await?;
         if !writes_receipts || matches!(access, ReceiptAccess::Missing | ReceiptAccess::Denied) {
             return Ok(Deployment::unknown());
         }
@@ -38,7 +40,7 @@ impl Stored {
         Ok(is_streaming || lease::other_holder(session, name).await?.is_some())
     }
 
-    /// `None` if an earlier release wrote the state last.
+    /// Returns the deployment that the state records, or `None` if an earlier release wrote the state last.
     pub fn recorded_deployment(&self) -> Option<&Deployment> {
         self.documents.as_ref()?.registry.deployment.as_ref()
     }
@@ -97,6 +99,7 @@ pub async fn succeeds_printing_trial(
     stored: &Stored,
 ) -> Result<bool, Failure> {
     let is_from_dump = !stored.is_trusted;
+    // After a downgrade, an earlier release runs without updating the state of the current format.
     let is_outdated_by_rollback = stored.current().is_none();
     if is_from_dump || is_outdated_by_rollback || !Deployment::of(config).delivers() {
         return Ok(false);
@@ -104,7 +107,7 @@ pub async fn succeeds_printing_trial(
     Ok(stored.deployment(session).await?.is_printing_trial())
 }
 
-/// What a relay does with the position of the printing trial that it succeeds.
+/// What a relay does with the position of the printing trial that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrialPosition {
     /// It continues there, so it sends every event that was committed after the trial stopped.
@@ -113,21 +116,23 @@ pub enum TrialPosition {
     Forget,
 }
 
-/// Takes the relay away from a printing trial, if [`succeeds_printing_trial`] holds.
+/// Takes the relay away from a printing trial, if [`replaces_printing_trial`] holds.
 ///
-/// Raising the epoch stops a trial that is still running. Otherwise this relay would wait as its
-/// standby, while the trial consumed the events.
+/// This raises the relay's epoch, a fencing token, which stops a trial that is still running. Otherwise this relay
+/// would wait as its standby, while the trial consumed the events.
 pub async fn claim_from_printing_trial(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
     position: TrialPosition,
 ) -> Result<(), Failure> {
-    let mut edit = Edit::begin(session, config.source.slot.as_deref().unwrap_or_default()).await?;
+    let mut transaction =
+        Edit::begin(session, config.source.slot.as_deref().unwrap_or_default()).await?;
     let View { stored, catalog, .. } = View::require(session, &config.source).await?;
-    // Another replica may have claimed it before the row was locked.
+    // Another instance may have claimed the relay before its row was locked.
     if !succeeds_printing_trial(session, config, &stored).await? {
-        return edit.end().await;
+        return transaction.end().await;
     }
+
     let mut state = stored.state(&catalog, Some(&config.source));
     record_takeover(session, config, &stored, &mut state).await?;
     if position == TrialPosition::Forget {
@@ -137,11 +142,12 @@ pub async fn claim_from_printing_trial(
             state.forget(oid);
         }
     }
-    edit.take(&mut state, &catalog).await?;
-    edit.commit(&state).await
+    transaction.take(&mut state, &catalog).await?;
+    transaction.commit(&state).await
 }
 
 /// Counts the rows before the position of a printing trial, which its successor does not send.
+/// Returns a notice for the operator, or `None` if there are no such rows.
 pub async fn rows_passed_by_trial(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -154,11 +160,11 @@ pub async fn rows_passed_by_trial(
     SkipNotice::count(session, source, catalog, &rows, reason).await
 }
 
-/// What a role can find out about the relay of one name.
+/// The result of looking up a stored relay by its slot name, or by the name of its set of shards.
 #[derive(Debug)]
 pub enum NamedRelay {
     Absent,
-    /// The role may not read `pgoutbox.relay`.
+    /// The connected database role may not read `pgoutbox.relay`.
     Unreadable(Failure),
     /// For a set of shards, `stored` is its first member.
     Found {

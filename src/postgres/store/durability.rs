@@ -1,4 +1,4 @@
-//! Finds out when the writes to `pgoutbox.parked` would survive a failover (guarantee 3).
+//! Finds out when the writes to `pgoutbox.parked` would survive a failover, so that no confirmed event can be lost.
 //!
 //! Each write has a *barrier*: a position that must be durable before the relay may confirm the events that depend on the write.
 //! The stream shows that by passing the barrier, but with a backlog it gets there only at the backlog's end, and the slot would
@@ -36,15 +36,15 @@ LEFT JOIN pg_replication_slots AS slot
 WHERE listed.name <> ''
 HAVING count(*) = count(slot.restart_lsn)"#;
 
-/// The position up to which the relay's writes are durable. `None` if that is unknown, or if `session` is not connected to
-/// `server`, where the writes were made.
+/// Returns the position up to which the relay's writes are durable. Returns `None` if that is unknown, or if the
+/// server has restarted or failed over since `server_run`, in which the writes were made.
 pub(super) async fn durable_position(
     session: &SqlSession,
-    server: &Incarnation,
+    server_run: &Incarnation,
 ) -> Result<Option<Position>, Failure> {
-    let doing = "checking whether the standbys have the parked events";
-    let sql = format!("{DURABLE_POSITION} AND {}", server.condition());
-    let row = session.query_opt(doing, &sql, &[]).await?;
+    let context = "checking whether the standbys have the parked events";
+    let sql = format!("{DURABLE_POSITION} AND {}", server_run.condition());
+    let row = session.query_opt(context, &sql, &[]).await?;
     let position = row.and_then(|row| row.get::<_, &str>(0).parse::<Lsn>().ok());
     Ok(position.map(Position::from))
 }
@@ -79,7 +79,7 @@ impl DurabilityChecks {
         (self.barrier > self.durable).then_some(self.next_check)
     }
 
-    /// Takes the result of a check. Returns the durable position if it has advanced.
+    /// Records the result of [`durable_position`] and schedules the next check. Returns the position if it has advanced.
     pub(super) fn on_checked(&mut self, found: Option<Position>) -> Option<Position> {
         let advanced = found.filter(|position| *position > self.durable);
         if let Some(position) = advanced {

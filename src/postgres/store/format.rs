@@ -1,4 +1,10 @@
-//! The version of a relay's stored state (docs/upgrading.md).
+//! Detects the format version of a relay's stored state, and rejects one that is too new (docs/upgrading.md).
+//!
+//! | Format | Content of `pgoutbox.relay` |
+//! |---|---|
+//! | 0 | One row per relay, which records only that its slot existed |
+//! | 1 | Further columns in that row, with the relay's progress |
+//! | 2 | The same columns, and a second row, `<slot>/state`, with the progress of each table as JSON |
 //!
 //! The relay's role usually has no DDL privileges, so a new binary must run on every older format until an administrator
 //! runs `init`. The version belongs to the relay's row: relays that share a database are upgraded independently.
@@ -23,7 +29,9 @@ pub const CREATE: &str = concat!(
 /// Adds the version column. Formats 1 and 2 work without it.
 pub const ADD_VERSION: &str = include_str!("../../../migrations/0010_format.sql");
 
-// JSON, because the columns depend on the format.
+/// Selects a [`VersionedRow`] for each row of the relay `$1`. The first row has its version in the column `format`, and
+/// the second in the JSON of `polled`. An `epoch` of 0 without `published_to` means that the relay has not run since
+/// the migration. Rows are converted to JSON, because older formats lack some of these columns.
 const ROWS: &str = "\
 SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
             ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,
@@ -36,7 +44,7 @@ WHERE slot IN ($1, $1 || '/state')";
 pub enum StateFormat {
     /// Records only that the slot existed. The relay streams without checkpoints, parking or retention.
     V0,
-    /// Format 2, format 1, which is converted without DDL, or no state yet.
+    /// All features work. The state has format 2, or format 1, which is converted without DDL, or does not exist yet.
     #[default]
     Current,
 }
@@ -49,22 +57,23 @@ struct VersionedRow {
 }
 
 impl StateFormat {
-    /// The format of the relay with this `slot`. Fails if it is newer than this binary.
+    /// Reads the format of the relay with this `slot`. Fails if it is newer than this binary supports.
     pub async fn read(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
         let awaits_grants = supported_rows(session, slot).await?.iter().any(|it| it.awaits_grants);
         if awaits_grants { Ok(Self::V0) } else { Self::of_table(session).await }
     }
 
-    /// The format that the columns of `pgoutbox.relay` allow.
+    /// Returns the format that the columns of `pgoutbox.relay` allow.
     pub async fn of_table(session: &SqlSession) -> Result<Self, Failure> {
-        let [(name, added), _] = TABLES;
-        Ok(match table_state(session, name, added).await? {
-            TableState::Lacks(columns) if columns.len() == added.len() => Self::V0,
+        // The table has format 0 if it lacks all the columns that later releases added.
+        let [(relay_table, added_columns), _parked_table] = TABLES;
+        Ok(match table_state(session, relay_table, added_columns).await? {
+            TableState::Lacks(columns) if columns.len() == added_columns.len() => Self::V0,
             _ => Self::Current,
         })
     }
 
-    /// Fails unless the relay's state has exactly the format that this binary writes.
+    /// Fails unless the relay's state is [`StateFormat::Current`].
     pub async fn require_current(session: &SqlSession, slot: &str) -> Result<(), Failure> {
         match Self::read(session, slot).await? {
             Self::V0 => Err(Self::migration_needed()),
@@ -72,12 +81,12 @@ impl StateFormat {
         }
     }
 
-    /// Whether [`ADD_VERSION`] has been applied.
+    /// Whether `pgoutbox.relay` has both columns that [`ADD_VERSION_SQL`] adds.
     pub async fn is_recorded(session: &SqlSession) -> Result<bool, Failure> {
         Ok(table_state(session, "relay", &["format", "probe_epoch"]).await? == TableState::Ready)
     }
 
-    /// What is disabled under [`StateFormat::V0`], and the command that enables it.
+    /// Returns a failure that lists what is disabled under [`StateFormat::V0`], with the command that enables it.
     pub fn migration_needed() -> Failure {
         Failure::fixable(
             "table `pgoutbox.relay` has state format 0: parking, dead letters, polling, status columns, retention, \
@@ -87,8 +96,9 @@ impl StateFormat {
     }
 }
 
+/// Reads the versions of the relay's rows, and fails if one is too new. A missing or unreadable table has no rows.
 async fn supported_rows(session: &SqlSession, slot: &str) -> Result<Vec<VersionedRow>, Failure> {
-    if table_state(session, "relay", &[]).await? == TableState::Missing {
+    if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
         return Ok(Vec::new());
     }
     let rows: Vec<VersionedRow> =

@@ -1,14 +1,14 @@
-//! Rows that the relay's source will not deliver, as `status`, `check` and alerts report them.
+//! Defines how `status`, `check` and alerts report a gap: unprocessed rows that the relay's source will not deliver.
 
 use serde::{Deserialize, Serialize};
 
-/// A table whose unpublished rows wait for a backfill or an operator.
+/// A table whose unprocessed rows wait for a backfill or an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct TableGap {
-    /// `schema.table`; `None` if the gap concerns the slot as a whole.
+    /// The table's name as `schema.table`, or `None` if the gap concerns the slot as a whole.
     pub table: Option<String>,
-    /// Unpublished rows, counted up to 100,000; `None` if they cannot be counted.
+    /// The number of unprocessed rows, counted up to 100,000, or `None` if they cannot be counted.
     pub rows: Option<u64>,
     pub reason: String,
     /// What the operator must run; `None` if the relay repairs the gap automatically.

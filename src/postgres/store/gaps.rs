@@ -1,4 +1,6 @@
-//! Describes pinned tables for operators.
+//! Describes a relay's gaps for operators: how many rows each pinned table has left, why it is pinned, and the fix.
+//!
+//! A slot that was recently replaced is reported as a gap too, because events that only the slot had are lost.
 
 use std::time::Duration;
 
@@ -13,7 +15,6 @@ use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::{CHECK, INIT, RECOVER};
 use crate::primitives::timestamp::Timestamp;
 
-/// Rows are counted up to this number.
 const MOST: u64 = 100_000;
 /// After this time, the remaining tables are reported without a count.
 const BUDGET: Duration = Duration::from_secs(3);
@@ -27,7 +28,8 @@ impl State {
             || self.registry.tables.values().any(|entry| entry.pin.is_some())
     }
 
-    /// The pinned tables that have pending rows. `role` is the relay's.
+    /// Returns a gap for a recently replaced slot, and one for each pinned table that may have rows left to send.
+    /// `role` is the relay's database role, which the fixes name.
     pub async fn gaps(
         &self,
         session: &SqlSession,
@@ -39,13 +41,14 @@ impl State {
         let mut gaps = Vec::from_iter(self.replaced_slot());
         for (oid, entry) in &self.registry.tables {
             let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
-            let rows = match began.elapsed() < BUDGET {
-                true => {
-                    count_rows(session, table, self.pending(table).as_str(), Some(MOST)).await.ok()
-                }
-                false => None,
+            let rows = if began.elapsed() < BUDGET {
+                count_rows(session, table, self.pending(table).as_str(), Some(MOST)).await.ok()
+            } else {
+                None
             };
-            let (reason, fix) = match catalog.tables.contains_key(oid) {
+
+            let is_configured = catalog.tables.contains_key(oid);
+            let (reason, fix) = match is_configured {
                 true => self.explain(source, table, pin, role),
                 false => (
                     "it is not in this relay's configuration".to_owned(),
@@ -62,19 +65,19 @@ impl State {
         gaps
     }
 
+    /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced within the last hour.
     pub fn replaced_slot(&self) -> Option<TableGap> {
-        let at = self
-            .checkpoint
-            .replaced_at
-            .filter(|at| Timestamp::now().seconds_since(*at) < REPLACED_SECONDS)?;
-        let what = match self.checkpoint.was_invalidated {
+        let detected_at = self.checkpoint.replaced_at.filter(|detected_at| {
+            Timestamp::now().seconds_since(*detected_at) < REPLACED_SECONDS
+        })?;
+        let cause = match self.checkpoint.was_invalidated {
             true => "invalidated by PostgreSQL and recovered automatically",
             false => "recreated or advanced by another client",
         };
         let reason = format!(
-            "the slot was {what} (detected at {}); rows are backfilled, but deleted rows and \
+            "the slot was {cause} (detected at {}); rows are backfilled, but deleted rows and \
              logical messages that it skipped are lost",
-            at.second()
+            detected_at.second()
         );
         Some(TableGap {
             reason,
@@ -83,7 +86,7 @@ impl State {
         })
     }
 
-    /// Why the table is pinned, and the fix unless the relay repairs it automatically.
+    /// Returns why the table is pinned, and the fix. The fix is `None` if the relay repairs the gap automatically.
     pub fn explain(
         &self,
         source: &PostgresConfig,
@@ -92,7 +95,8 @@ impl State {
         role: &str,
     ) -> (String, Option<String>) {
         let is_streamed = self.checkpoint.source == Source::Slot;
-        let (obstacle, fix) = if is_streamed && table.fingerprint.is_none() {
+        let is_covered_by_publication = table.fingerprint.is_some();
+        let (obstacle, fix) = if is_streamed && !is_covered_by_publication {
             let fix = match source.mode {
                 SourceMode::Wal => format!("`{INIT}`"),
                 SourceMode::Table => {
@@ -104,8 +108,8 @@ impl State {
             (format!("role `{role}` cannot read all its rows"), table.select_fix(role))
         } else if let Err(failure) = table.check_shape() {
             (failure.to_string(), failure.known_fix().unwrap_or(&format!("`{CHECK}`")).to_owned())
-        } else if let Some(error) = &pin.error {
-            error.clone()
+        } else if let Some(last_read_error_and_fix) = &pin.error {
+            last_read_error_and_fix.clone()
         } else if !is_streamed || self.backfills(source, table) {
             return (pin.reason.clone(), None);
         } else if source.origin == Origin::None {

@@ -1,4 +1,12 @@
-//! Converts a relay's row of format 0 or 1. Whatever that format leaves in doubt becomes a pin. Pure.
+//! Converts the state that an earlier release stored in format 0 or 1 into the current [`State`], without I/O.
+//!
+//! Those formats have one row per relay in `pgoutbox.relay`, and one snapshot for all tables: an outbox row is processed
+//! if that snapshot sees it. Every table for which the old state leaves a doubt is pinned, so that no row is skipped.
+//!
+//! - A *round* is one pass of polling over all tables. It reads the rows committed between two snapshots.
+//! - A table's *order column* is its identity or serial column, and its `xid` column has the inserting transaction.
+//! - A *fingerprint* summarizes the catalog rows that put a table in the publication. If it has changed, the slot may have
+//!   omitted rows. Format 1 stored it as `<table OID>/<publication OID>/…`, with a final `?` if it suspected that.
 
 use std::collections::BTreeMap;
 
@@ -11,101 +19,129 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::lsn::Lsn;
 
-/// A running format 1 relay keeps its limit at least this many bytes ahead; a clean stop makes it exact.
+/// A running format 1 relay keeps [`RelayRow::slot_limit`] at least this far ahead of the slot's position. A clean stop
+/// sets the limit to the exact position.
 const LIMIT_AHEAD: u64 = 512 << 10;
 
-/// A relay's first row. Format 0 has only the first five columns.
+/// The row of `pgoutbox.relay` that is named after a relay's slot. Format 0 has only the first five columns.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct RelayRow {
     pub slot: String,
     pub system_identifier: String,
     pub timeline: u32,
+    /// The position at which the slot started.
     pub created_lsn: Lsn,
-    /// `None` for an adopted slot.
+    /// When the relay created its slot, or `None` if it adopted a slot that another client created.
     pub created_at: Option<String>,
+    /// A fencing token, which is incremented by whoever takes ownership of the relay.
     pub epoch: i64,
-    /// Rows that it sees predate the relay.
+    /// The rows that this snapshot sees predate the relay.
     pub published_from: Option<PgSnapshot>,
+    /// The rows that this snapshot sees are processed.
     published_to: Option<PgSnapshot>,
+    /// A time before which every committed row is visible in `published_to`.
     published_at: Option<String>,
-    /// Fingerprints by `schema.table`. They start with the OIDs of table and publication, and end in `?` if doubtful.
+    /// The fingerprint of each streamed table, by `schema.table`.
     #[serde(deserialize_with = "json_text")]
     published_of: Option<BTreeMap<String, String>>,
+    /// The state of polling, or `None` if the relay streams.
     #[serde(deserialize_with = "json_text")]
     polled: Option<Polled>,
+    /// The position up to which a format 1 relay may have confirmed. A slot beyond it was moved by another client.
     slot_limit: Option<Lsn>,
-    /// Not columns: the row's `xmin`, the slot's position, and the reader's snapshot.
+    /// The `xmin` of this row. It and the following fields are not columns, but are added by the query.
     row_version: u32,
+    /// The slot's `confirmed_flush_lsn`, or `None` if there is no slot.
     confirmed: Option<Lsn>,
+    /// The snapshot of the query that read this row.
     now: PgSnapshot,
 }
 
-/// Tables are keyed by their SQL names.
+/// The state of a polling relay in format 1. It identifies tables by their quoted SQL names.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct Polled {
+    /// The position that polling had reached in numbering its events.
     lsn: Lsn,
+    /// The round that was in progress, if any.
     round: Option<PolledRound>,
+    /// This is set if the relay owns a slot although it polls. The content is ignored.
     slot: Option<serde_json::Value>,
+    /// The backfill that was in progress, if any.
     once: Option<Once>,
+    /// The tables that are behind the others, each with the snapshot up to which it is processed.
     held: BTreeMap<String, PgSnapshot>,
-    /// `None` if the relay has patterns.
+    /// The polled tables, or `None` if the relay selects tables by patterns.
     tables: Option<Vec<String>>,
 }
 
+/// The cursor of an unfinished round.
 #[derive(Clone, Debug, Deserialize)]
 struct PolledRound {
+    /// The snapshot up to which the round reads.
     to: PgSnapshot,
+    /// The table that the round has reached.
     table: String,
+    /// The last settled value of that table's order column, or `None` if the table is complete.
     after: Option<i64>,
 }
 
-/// A backfill. Its conditions apply to the round that starts at `from`.
+/// A backfill, which format 1 ran as a single round.
 #[derive(Clone, Debug, Deserialize)]
 struct Once {
+    /// The snapshot at which that round starts.
     from: PgSnapshot,
+    /// The SQL condition for the rows to send, by table. It applies only to that round.
     only: BTreeMap<String, String>,
 }
 
 impl RelayRow {
-    /// The state for the tables of `catalog`. `own` is the relay's configuration, if it is known.
-    pub(super) fn import(&self, catalog: &Catalog, own: Option<&PostgresConfig>) -> State {
+    /// Builds the state for the tables of `catalog`. `config` is the relay's configuration, if it is known.
+    pub(super) fn import(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
         let mut state = State { checkpoint: self.checkpoint(), ..State::default() };
         let registry = state.registry_mut();
-        own.inspect(|source| registry.add_patterns(source));
+        if let Some(source) = config {
+            registry.add_patterns(source);
+        }
+
+        // A partition or child of a configured table needs no entry of its own.
         let is_child =
             |table: &Table| catalog.tables.values().any(|root| root.members.contains(&table.oid));
-        for table in
-            catalog.tables.values().chain(catalog.others.values().filter(|it| !is_child(it)))
-        {
+        let unconfigured_tables = catalog.others.values().filter(|table| !is_child(table));
+        for table in catalog.tables.values().chain(unconfigured_tables) {
             let entry = match &self.polled {
-                Some(polled) => self.polled_entry(polled, table, own),
+                Some(polled) => self.polled_entry(polled, table, config),
                 None => self.streamed_entry(table),
             };
-            registry.tables.extend(entry.map(|entry| (table.oid, entry)));
+            if let Some(entry) = entry {
+                registry.tables.insert(table.oid, entry);
+            }
         }
         state
     }
 
-    /// Whether the limit leaves open that the slot was recreated. Only meaningful while no format 1 relay is running.
+    /// Whether `slot_limit` is so far ahead of the slot that a recreated slot would go unnoticed, as it is after a crash.
+    /// The result is meaningful only while no format 1 relay is running.
     pub(super) fn doubts_slot(&self) -> bool {
         let positions = self.slot_limit.zip(self.confirmed);
         self.polled.is_none()
-            && positions.is_some_and(|(limit, at)| limit.bytes_since(at) >= LIMIT_AHEAD)
+            && positions
+                .is_some_and(|(limit, confirmed)| limit.bytes_since(confirmed) >= LIMIT_AHEAD)
     }
 
-    /// The stored name and the OID of each streamed table.
+    /// Returns the stored name and the OID of each streamed table.
     pub(super) fn streamed(&self) -> impl Iterator<Item = (&str, u32)> {
-        self.published_of
-            .iter()
-            .flatten()
-            .filter_map(|(name, it)| Some((&**name, it.split('/').next()?.parse().ok()?)))
+        self.published_of.iter().flatten().filter_map(|(name, fingerprint)| {
+            let table_oid = fingerprint.split('/').next()?.parse().ok()?;
+            Some((&**name, table_oid))
+        })
     }
 
-    /// The OID of the publication, if it is recorded.
+    /// Returns the OID of the publication, which is the second part of any stored fingerprint.
     pub(super) fn publication(&self) -> Option<u32> {
-        self.published_of.as_ref()?.values().next()?.split('/').nth(1)?.parse().ok()
+        let fingerprint = self.published_of.as_ref()?.values().next()?;
+        fingerprint.split('/').nth(1)?.parse().ok()
     }
 
     pub fn has_slot(&self) -> bool {
@@ -116,6 +152,7 @@ impl RelayRow {
         self.polled.is_some()
     }
 
+    /// Converts the part of the state that all tables share: the source, its position and the progress.
     fn checkpoint(&self) -> Checkpoint {
         let at = self.published_at.clone();
         let progress = self.progress(self.published_to.clone().unwrap_or_default());
@@ -135,78 +172,107 @@ impl RelayRow {
         }
     }
 
-    /// Polling did not read rows with a NULL `xid`, so its horizon is where it began.
+    /// Converts a stored snapshot to a progress, whose horizon makes all rows with an earlier `xmin` count as processed.
+    /// Polling did not read rows with a NULL `xid`, so its progress horizon stays where polling began.
     fn progress(&self, snapshot: PgSnapshot) -> Progress {
         let progress = Progress::of(snapshot);
         let Some(polled) = &self.polled else { return progress };
-        let began = polled.once.as_ref().map(|once| &once.from).or(self.published_from.as_ref());
-        let began = began.filter(|it| !it.is_empty()).map_or(progress.horizon, PgSnapshot::xmin);
-        Progress { horizon: progress.horizon.min(began), ..progress }
+        let start_snapshot =
+            polled.once.as_ref().map(|backfill| &backfill.from).or(self.published_from.as_ref());
+        let start_xid =
+            start_snapshot.filter(|it| !it.is_empty()).map_or(progress.horizon, PgSnapshot::xmin);
+        Progress { horizon: progress.horizon.min(start_xid), ..progress }
     }
 
-    /// Sees the transactions up to the one that last wrote the row.
+    /// Returns a snapshot that sees all transactions up to the one that last wrote this row.
     fn last_write(&self) -> PgSnapshot {
         PgSnapshot::before(self.now.whole(self.row_version) + 1)
     }
 
+    /// Builds a table's entry for a streaming relay, and pins it unless the publication has covered it without interruption.
+    /// Returns `None` if the relay is known not to have streamed the table.
     fn streamed_entry(&self, table: &Table) -> Option<Entry> {
-        let mut entry = Entry::new(table, self.checkpoint().progress, None);
-        // Without a snapshot, nothing counts as published until the slot has been drained.
+        let mut entry = Entry::new(table, self.checkpoint().progress, /* pin */ None);
+
+        // Without a snapshot, nothing counts as processed until the slot has been drained.
         // Such a relay may have discarded the rows of a table that was published after its last write.
         let snapshot = self.published_to.clone().unwrap_or_else(|| self.last_write());
-        let mut writers = table.covered_by.iter().map(|xid| self.now.whole(*xid));
-        let is_old = writers.all(|xid| snapshot.sees(xid) || !self.now.sees(xid));
-        let mut is_continuous = is_old;
-        if let Some(stored) = &self.published_of {
-            let (name, _) = self.streamed().find(|(_, oid)| *oid == table.oid)?;
-            if let Some((schema, old)) =
-                name.split_once('.').filter(|_| name != table.name.to_string())
+        // These transactions wrote the catalog rows that publish the table. An ID that seems to be in the future is from
+        // before a wraparound.
+        let mut coverage_xids = table.covered_by.iter().map(|xid| self.now.whole(*xid));
+        let coverage_predates_snapshot =
+            coverage_xids.all(|xid| snapshot.sees(xid) || !self.now.sees(xid));
+        let mut was_always_covered = coverage_predates_snapshot;
+
+        if let Some(fingerprints) = &self.published_of {
+            // A renamed table keeps its old name in the entry, because its events are parked under that name.
+            let (stored_name, _) = self.streamed().find(|(_, oid)| *oid == table.oid)?;
+            if let Some((schema, old_name)) = stored_name.split_once('.')
+                && stored_name != table.name.to_string()
             {
-                entry.name = TableName { schema: schema.to_owned(), table: old.to_owned() };
+                entry.name = TableName { schema: schema.to_owned(), table: old_name.to_owned() };
             }
+
             let mut members = self.streamed().filter(|(_, oid)| table.members.contains(oid));
-            let is_doubtful =
-                members.any(|(name, _)| stored.get(name).is_some_and(|it| it.ends_with('?')));
-            let (now, rest) = table
-                .fingerprint
-                .as_deref()
-                .map_or(("", ""), |it| it.split_once('#').unwrap_or((it, "")));
-            is_continuous = !is_doubtful
-                && stored.get(name).is_some_and(|it| it == now)
-                && (rest.is_empty() || is_old);
+            let is_doubtful = members.any(|(name, _)| {
+                fingerprints.get(name).is_some_and(|fingerprint| fingerprint.ends_with('?'))
+            });
+            // Format 1 stored only the part of a fingerprint before `#`, so it cannot show a change of the suffix.
+            let (prefix, suffix) = match table.fingerprint.as_deref() {
+                Some(fingerprint) => fingerprint.split_once('#').unwrap_or((fingerprint, "")),
+                None => ("", ""),
+            };
+            was_always_covered = !is_doubtful
+                && fingerprints.get(stored_name).is_some_and(|stored| stored == prefix)
+                && (suffix.is_empty() || coverage_predates_snapshot);
         }
-        entry.pin = (!is_continuous).then(|| Pin::new(Repair::Backfill, "its publication changed"));
+
+        if !was_always_covered {
+            entry.pin = Some(Pin::new(Repair::Backfill, "its publication changed"));
+        }
         Some(entry)
     }
 
+    /// Builds a table's entry for a polling relay, and pins it if a read was unfinished. Returns `None` if the relay did
+    /// not poll the table.
     fn polled_entry(
         &self,
         polled: &Polled,
         table: &Table,
-        own: Option<&PostgresConfig>,
+        config: Option<&PostgresConfig>,
     ) -> Option<Entry> {
         let name = table.name.sql();
         if polled.tables.as_ref().is_some_and(|tables| !tables.contains(&name)) {
             return None;
         }
-        if own.is_some_and(|source| polled.once.is_none() || source.mode == SourceMode::Table)
+
+        // A polled status column replaces the snapshot, except during the backfill of a relay in WAL mode.
+        if config.is_some_and(|source| polled.once.is_none() || source.mode == SourceMode::Table)
             && let Ok(mark @ Some(_)) = table.polling_mark()
         {
-            return Some(Entry { mark, ..Entry::new(table, Progress::default(), None) });
+            return Some(Entry { mark, ..Entry::new(table, Progress::default(), /* pin */ None) });
         }
-        let held = polled.held.get(&name);
-        let snapshot = held.or(self.published_to.as_ref()).cloned().unwrap_or_default();
-        let once = polled.once.as_ref().filter(|once| once.from == snapshot);
-        let chosen = once.and_then(|once| once.only.get(&name)).map(|condition| {
-            // The condition must not exclude rows that were written after the release stopped.
-            let scope =
-                polled.round.as_ref().map_or_else(|| self.last_write(), |round| round.to.clone());
-            Selection { condition: condition.clone(), scope: Some(Progress::of(scope)) }
-        });
-        let unread =
-            polled.round.as_ref().filter(|_| held.is_none()).and_then(|round| round.unread(table));
-        let selections: Vec<_> = chosen.into_iter().chain(unread).collect();
-        let is_behind = held.is_some() || once.is_some() || !selections.is_empty();
+
+        let table_snapshot = polled.held.get(&name);
+        let snapshot = table_snapshot.or(self.published_to.as_ref()).cloned().unwrap_or_default();
+        let backfill = polled.once.as_ref().filter(|backfill| backfill.from == snapshot);
+        // A selection limits the backfill to the rows that meet its condition. It applies only to the rows within its scope.
+        let requested_rows =
+            backfill.and_then(|backfill| backfill.only.get(&name)).map(|condition| {
+                // The condition must not exclude rows that were written after the release stopped.
+                let scope = polled
+                    .round
+                    .as_ref()
+                    .map_or_else(|| self.last_write(), |round| round.to.clone());
+                Selection { condition: condition.clone(), scope: Some(Progress::of(scope)) }
+            });
+        let unread_rows = match &polled.round {
+            Some(round) if table_snapshot.is_none() => round.unread(table),
+            _ => None,
+        };
+        let selections: Vec<_> = requested_rows.into_iter().chain(unread_rows).collect();
+
+        let is_behind = table_snapshot.is_some() || backfill.is_some() || !selections.is_empty();
         let pin = Pin {
             selections,
             ..Pin::new(Repair::Requested, "an earlier release had not finished reading it")
@@ -216,7 +282,8 @@ impl RelayRow {
 }
 
 impl PolledRound {
-    /// Excludes the rows that the round has settled. It read the tables by name, and missed NULL values.
+    /// Selects the rows of `table` that the round has not settled. The round read the tables in the order of their names, and
+    /// missed rows with a NULL order value or `xid`. Returns `None` if it had not reached the table, or that has no order column.
     fn unread(&self, table: &Table) -> Option<Selection> {
         let name = table.name.sql();
         let order = table.order_sql()?;
@@ -232,7 +299,7 @@ impl PolledRound {
     }
 }
 
-/// A JSON document in a text column.
+/// Deserializes a nullable text column that contains a JSON document.
 fn json_text<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {

@@ -1,12 +1,14 @@
-//! Relays whose slots have no reader.
+//! Lists the relays' slots that have no reader but still retain WAL, so that `pgoutbox check` can report them.
 
 use serde::Deserialize;
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-// PostgreSQL tells since when a slot has had no reader from 17 on. A relay that stops writes its marker, so on
-// older servers that is nearly as good. A slot that is lost keeps nothing.
+/// Selects an [`InactiveSlot`] for each relay other than `$1`. Invalidated slots retain no WAL, and are omitted.
+///
+/// `inactive_since` exists from PostgreSQL 17 on. A relay updates its row in `pgoutbox.relay` when it stops, so on older
+/// servers `updated_at` is nearly as good.
 const LEFT_BEHIND: &str = "\
 SELECT slot.slot_name AS slot,
        (pg_current_wal_lsn() - slot.restart_lsn)::bigint AS kept,
@@ -23,18 +25,20 @@ ORDER BY slot.restart_lsn";
 #[derive(Debug, Deserialize)]
 pub struct LeftBehind {
     pub slot: String,
-    /// Bytes of WAL.
+    /// The number of bytes of WAL that the slot retains.
     pub kept: u64,
+    /// When the slot became inactive, as PostgreSQL prints it.
     pub since: String,
-    /// Whether the relay's role may remove the marker too.
+    /// Whether the connected database role may delete from `pgoutbox.relay`, which dropping the relay requires.
     pub may_drop: bool,
 }
 
 impl LeftBehind {
+    /// Lists the inactive slots of this database other than `excluded_slot`. The one that retains the most WAL is first.
     pub async fn all_except(
         session: &SqlSession,
-        own: Option<&String>,
+        excluded_slot: Option<&String>,
     ) -> Result<Vec<Self>, Failure> {
-        session.read("listing inactive slots", LEFT_BEHIND, &[&own]).await
+        session.read("listing inactive slots", LEFT_BEHIND, &[&excluded_slot]).await
     }
 }

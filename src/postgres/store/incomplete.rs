@@ -1,6 +1,8 @@
-//! The keys that a resend may have left on an old event.
+//! Stores the list of incomplete keys: those whose resend stopped before their newest event, so that consumers may have
+//! received an old event last. Resends edit the list, and `resend --incomplete` repairs the keys in it.
 //!
-//! All shards share the list. It is JSON in `polled` of the row `<slot>/keys/state`, which earlier releases ignore.
+//! All shards share the list. It is stored as JSON in an extra row of `pgoutbox.relay`, named `<slot>/keys/state`, which
+//! earlier releases ignore. It reuses the text column `polled`, so that an upgrade needs no DDL.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -16,18 +18,22 @@ use crate::routing::{Destination, ResendTarget};
 
 const DOING: &str = "accessing the incomplete keys in `pgoutbox.relay`";
 
-/// Further keys are recorded as their table.
+/// Once the list has this many entries, a further key is recorded by an entry that stands for its whole table.
 pub const MAX_ENTRIES: usize = 1000;
 
+/// One incomplete key at one destination, or a table in which any key may be incomplete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompleteEntry {
     pub table: TableName,
-    /// It follows a rename within `database`.
+    /// The table's OID, which identifies it after a rename.
     pub oid: u32,
+    /// The [`database_id`] of the database in which `oid` is valid.
     pub database: String,
-    /// The shard, the request time and the target of the resend.
+    /// The slot of the relay or shard that ran the resend.
     pub slot: String,
+    /// When the resend was requested.
     pub asked_at: Timestamp,
+    /// Where the operator redirected the resend, or `None` if it followed the routes.
     pub to: Option<ResendTarget>,
     /// `None` stands for any key of the table.
     pub key: Option<IncompleteKey>,
@@ -37,40 +43,52 @@ pub struct IncompleteEntry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompleteKey {
+    /// The values of the ordering key's columns, with `None` for NULL.
     pub parts: Vec<Option<String>>,
-    /// As in a resend's cursor.
+    /// The key's hash, by which a resend orders the keys.
     pub number: i64,
 }
 
 /// The final events of a key that a destination has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingEvents {
-    /// `None` if it is unknown.
+    /// The destination's name, or `None` if it is unknown.
     pub destination: Option<String>,
-    /// The ID of the first one. Empty if it is unknown, as for a table.
+    /// The ID of the first missing event. It is empty if that is unknown, as in an entry for a whole table.
     pub event: String,
-    /// A repair must reach this place.
+    /// The position in the order of the key's rows up to which a repair must resend, or 0 if it is unknown.
     pub place: i64,
     pub cause: IncompleteCause,
 }
 
+/// Why a key is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IncompleteCause {
+    /// Delivery kept failing.
     Failed,
+    /// The key's newest event was rejected.
     Rejected,
+    /// The row of the key's newest event was deleted.
     Deleted,
+    /// The key had parked events.
     Parked,
+    /// An operator canceled the resend.
     Canceled,
+    /// The table or its ordering key changed during the resend.
     TableChanged,
+    /// The routes changed during the resend.
     Rerouted,
+    /// The list was full, so the entry stands for a whole table.
     TooManyKeys,
 }
 
-/// Idempotent, and independent of the edits of other shards.
+/// A change to the list. It is idempotent, and independent of the edits of other shards.
 #[derive(Clone, Debug)]
 pub enum IncompleteEdit {
+    /// Adds the entry, or updates the one for the same key and destination.
     Add(IncompleteEntry),
+    /// Removes the entry, unless it has since been recorded by another resend or for another cause.
     Remove(IncompleteEntry),
 }
 
@@ -101,18 +119,18 @@ impl IncompleteCause {
 }
 
 impl IncompleteEntry {
-    /// As `resend --key` takes it.
+    /// Formats the key as `resend --key` takes it. Returns `None` if the entry stands for a whole table.
     pub fn key_name(&self) -> Option<String> {
         let parts = self.key.as_ref()?.parts.iter().map(|it| it.as_deref().unwrap_or_default());
         Some(Vec::from_iter(parts).join("/"))
     }
 
-    /// It concerns a former destination, so only a dismissal removes it.
+    /// Whether the entry concerns a former destination. No resend can repair that, so an operator must dismiss it.
     pub fn is_rerouted(&self) -> bool {
         self.missing.cause == IncompleteCause::Rerouted
     }
 
-    /// One printable line.
+    /// Describes the entry in one line that is safe to print. The key is truncated to 100 characters.
     pub fn describe(&self) -> String {
         let key =
             self.key_name().map_or("any key".to_owned(), |it| format!("key `{}`", cut(&it, 100)));
@@ -130,7 +148,8 @@ impl IncompleteEntry {
         .into_owned()
     }
 
-    /// Whether both describe the same records. An entry's table may have been renamed since it was stored.
+    /// Whether both entries concern the same key and destination. Each shard has its own entry for a whole table.
+    /// Tables are compared by OID, because one may have been renamed since its entry was stored.
     fn has_subject_of(&self, other: &Self) -> bool {
         (self.oid, &self.key, &self.database, &self.to, &self.missing.destination)
             == (other.oid, &other.key, &other.database, &other.to, &other.missing.destination)
@@ -142,14 +161,16 @@ impl IncompleteEntry {
 impl IncompleteEdit {
     pub fn apply(&self, list: &mut Vec<IncompleteEntry>) {
         match self {
-            Self::Remove(entry) => list.retain(|it| {
-                !it.has_subject_of(entry)
-                    || (it.asked_at, it.missing.cause) != (entry.asked_at, entry.missing.cause)
+            Self::Remove(entry) => list.retain(|listed| {
+                let is_same = listed.has_subject_of(entry)
+                    && listed.asked_at == entry.asked_at
+                    && listed.missing.cause == entry.missing.cause;
+                !is_same
             }),
             Self::Add(entry) => {
                 let is_full = list.len() >= MAX_ENTRIES && entry.key.is_some();
                 match list.iter_mut().find(|it| it.has_subject_of(entry)) {
-                    // A newer row that is gone stays missing.
+                    // The listed entry lacks a newer event, whose row may since have been deleted. That event is still missing.
                     Some(known) if known.missing.place > entry.missing.place => {
                         known.asked_at = entry.asked_at;
                     }
@@ -170,33 +191,37 @@ impl IncompleteEdit {
     }
 }
 
-/// Identifies the database for as long as its OIDs are certain to be valid.
+/// Returns an identifier of the database that changes whenever its OIDs may have, for example after a restore.
 pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
     let sql = "SELECT concat(system_identifier, '/', to_regclass('pgoutbox.relay')::oid) FROM pg_control_system()";
     Ok(session.query_one(DOING, sql, &[]).await?.get(0))
 }
 
-/// The list of the relay or set of shards `set`, with the current names of its tables.
-pub async fn read(session: &SqlSession, set: &str) -> Result<Vec<IncompleteEntry>, Failure> {
-    // By way of JSON, because the columns depend on the format.
+/// Reads the list, with the current names of its tables. `set_name` is the configured slot name, which shards share.
+pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
+    // The row is converted to JSON, because the table of an earlier release may lack the column.
     let sql = "SELECT nullif(to_jsonb(relay) ->> 'polled', '[]') FROM pgoutbox.relay WHERE slot = $1 || '/keys/state'";
-    let row = session.query_opt(DOING, sql, &[&set]).await?;
+    let row = session.query_opt(DOING, sql, &[&set_name]).await?;
     let Some(text) = row.as_ref().and_then(|row| row.get(0)) else { return Ok(Vec::new()) };
     let mut list: Vec<IncompleteEntry> =
         serde_json::from_str(text).map_err(|error| Failure::definite(DOING).cause(error))?;
+
     let database = database_id(session).await?;
     let oids = BTreeSet::from_iter(list.iter().map(|it| i64::from(it.oid)));
+    // This selects the current name of each table, followed by that of its partition root.
     let sql = "SELECT known.oid, nspname::text, relname::text
                FROM unnest($1::bigint[]::oid[]) AS known (oid)
                JOIN pg_class AS class ON class.oid IN (known.oid, pg_partition_root(known.oid)::oid)
                JOIN pg_namespace AS schema ON schema.oid = relnamespace ORDER BY class.oid <> known.oid";
     let rows = session.query(DOING, sql, &[&Vec::from_iter(oids)]).await?;
     for entry in list.iter_mut().filter(|it| it.database == database) {
-        let own = rows.iter().filter(|row| row.get::<_, u32>(0) == entry.oid);
+        let table_rows = rows.iter().filter(|row| row.get::<_, u32>(0) == entry.oid);
         let names: Vec<_> =
-            own.map(|row| TableName { schema: row.get(1), table: row.get(2) }).collect();
-        // A conversion to partitions gives the table's name to its new parent.
-        if let Some(name) = names.first().filter(|_| !names.contains(&entry.table)) {
+            table_rows.map(|row| TableName { schema: row.get(1), table: row.get(2) }).collect();
+        // When a table is converted to a partition, its new parent takes its name. The entry then keeps that name.
+        if let Some(name) = names.first()
+            && !names.contains(&entry.table)
+        {
             entry.table.clone_from(name);
         }
     }
@@ -206,25 +231,32 @@ pub async fn read(session: &SqlSession, set: &str) -> Result<Vec<IncompleteEntry
 /// Applies the edits in the caller's transaction.
 pub async fn edit(
     session: &SqlSession,
-    set: &str,
+    set_name: &str,
     edits: &[IncompleteEdit],
 ) -> Result<(), Failure> {
     if edits.is_empty() {
         return Ok(());
     }
+
+    // This creates the list's row if necessary, and locks it against other shards.
     let lock = "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
                 VALUES ($1 || '/keys/state', '', 0, '0/0', NULL) ON CONFLICT (slot) DO UPDATE SET updated_at = now()";
-    session.query(DOING, lock, &[&set]).await?;
-    let mut list = read(session, set).await?;
-    edits.iter().for_each(|edit| edit.apply(&mut list));
+    session.query(DOING, lock, &[&set_name]).await?;
+
+    let mut list = read(session, set_name).await?;
+    for edit in edits {
+        edit.apply(&mut list);
+    }
     let json =
         serde_json::to_string(&list).map_err(|error| Failure::definite(DOING).cause(error))?;
     let sql = "UPDATE pgoutbox.relay SET polled = $2 WHERE slot = $1 || '/keys/state'";
-    session.query(DOING, sql, &[&set, &to_ascii(&json)]).await.map(drop)
+    session.query(DOING, sql, &[&set_name, &to_ascii(&json)]).await.map(drop)
 }
 
-/// An SQL condition for the lists in `pgoutbox.relay` whose relays are gone, or meet the condition `is_leaving`.
+/// Returns an SQL condition for the rows of `pgoutbox.relay` that hold a list which no relay uses any more. Relays that
+/// meet the SQL condition `is_leaving` are about to be dropped, and do not count.
 pub(super) fn is_orphaned(is_leaving: &str) -> String {
+    // A shard's set name is stored in the JSON of its `resend` column. Any other relay's is its slot.
     format!(
         "CASE WHEN slot LIKE '%/keys/state' THEN NOT EXISTS (
              SELECT FROM pgoutbox.relay AS member
@@ -234,26 +266,16 @@ pub(super) fn is_orphaned(is_leaving: &str) -> String {
 
 /// Empties the lists that the `drop` of an earlier release has left behind, so that a new relay does not inherit one.
 pub(super) async fn clear_orphans(session: &SqlSession) -> Result<(), Failure> {
-    for row in session
-        .query(
-            DOING,
-            &format!("SELECT slot FROM pgoutbox.relay WHERE {}", is_orphaned("false")),
-            &[],
-        )
-        .await?
-    {
-        session
-            .query(
-                DOING,
-                "UPDATE pgoutbox.relay SET polled = NULL WHERE slot = $1",
-                &[&row.get::<_, &str>(0)],
-            )
-            .await?;
+    let is_orphan = is_orphaned(/* is_leaving */ "false");
+    let select = format!("SELECT slot FROM pgoutbox.relay WHERE {is_orphan}");
+    let clear = "UPDATE pgoutbox.relay SET polled = NULL WHERE slot = $1";
+    for row in session.query(DOING, &select, &[]).await? {
+        session.query(DOING, clear, &[&row.get::<_, &str>(0)]).await?;
     }
     Ok(())
 }
 
-/// The same JSON for a database of any encoding.
+/// Escapes the non-ASCII characters of `json`, so that a database of any encoding can store it.
 fn to_ascii(json: &str) -> String {
     let mut ascii = String::with_capacity(json.len());
     for unit in json.encode_utf16() {

@@ -1,8 +1,8 @@
-//! Who polls: one process at a time, since a session that holds a lock may not exist behind a pooler.
+//! Reads and renews the polling lease, which lets one process at a time send rows from a relay's tables. An advisory lock
+//! could not do that, because a connection pooler does not preserve SQL sessions.
 //!
-//! The lease is two columns of the relay's row in `pgoutbox.relay`, and lasts for a while after its last renewal. What keeps
-//! two processes apart is not the lease but the epoch, which whoever gets it raises: nothing that polling writes is written
-//! under an older one.
+//! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The stored state is protected
+//! separately, by the row's *epoch*: whoever takes the lease increments it, and a write with an older epoch has no effect.
 
 use std::time::Duration;
 
@@ -18,45 +18,54 @@ use crate::postgres::replication::quote::literal;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 
-/// For how long it is valid after a renewal: a process that is gone without a word is waited for so long.
+/// How long the lease is valid after a renewal, and so how long a standby instance waits for a crashed holder.
 pub const LEASE: Duration = Duration::from_secs(15);
 
 /// Sending stops this long before the lease expires, so that requests in flight can complete.
 const MARGIN: Duration = Duration::from_secs(2);
-/// Separates the holders whose leases a new shard has inherited.
+/// Separates the processes in `held_by`. There are several if a new shard has inherited their leases.
 const AND: &str = "; ";
 
+/// How often the background task checks whether the lease needs renewing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The other process that holds the lease of the relay `name`. One that has ended on this machine does not count.
+/// Describes another process that holds the lease of the relay `name`, as in `pid 7 on web-1`. A process that is known to
+/// have exited on this machine does not count.
 pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<String>, Failure> {
     let sql = "SELECT held_by FROM pgoutbox.relay WHERE slot = $1 AND held_by IS NOT NULL AND held_until > clock_timestamp()";
     let me = ThisProcess::new();
     let row = session.query_opt("reading the polling lease", sql, &[&name]).await?;
     let mut holders = row.iter().flat_map(|row| row.get::<_, &str>(0).split(AND));
-    let holder = holders.find(|it| *it != me.name && !me.knows_ended(it));
-    Ok(holder.and_then(|it| it.split(NUMBERS).next()).map(str::to_owned))
+    let holder = holders.find(|process| *process != me.name && !me.knows_ended(process));
+    Ok(holder.and_then(|process| process.split(NUMBERS).next()).map(str::to_owned))
 }
 
-/// Makes the relay `heir` wait for the leases of `previous`, whose holders may still be sending.
-pub async fn inherit(session: &SqlSession, heir: &str, previous: &[&str]) -> Result<(), Failure> {
+/// Makes `new_slot`'s relay wait for the leases of `old_slots`, which it replaces. Their holders may still be sending.
+pub async fn inherit(
+    session: &SqlSession,
+    new_slot: &str,
+    old_slots: &[&str],
+) -> Result<(), Failure> {
     let sql = format!(
         "UPDATE pgoutbox.relay SET (held_by, held_until) = (
              SELECT string_agg(held_by, '{AND}'), max(held_until) FROM pgoutbox.relay
              WHERE slot = ANY ($2) AND held_by IS NOT NULL AND held_until > clock_timestamp())
          WHERE slot = $1"
     );
-    session.query("handing over the polling lease", &sql, &[&heir, &previous]).await.map(drop)
+    session.query("handing over the polling lease", &sql, &[&new_slot, &old_slots]).await.map(drop)
 }
 
-/// Renews a lease while its holder's own session is busy with a long statement. Dropping it ends the task, and all sending.
+/// A background task that renews the lease while its holder's own SQL session is busy with a long statement.
+/// Dropping it ends the task and moves `owned_until` to the present, which stops all sending.
 #[derive(Debug)]
 pub struct LeaseRenewal {
+    /// The deadline after which the relay must stop sending.
     pub(super) owned_until: watch::Sender<Now>,
     _task: JoinSet<()>,
 }
 
 impl LeaseRenewal {
+    /// Starts the task for a lease that was taken at `leased_at`. It opens a connection for each renewal.
     pub(super) fn start(
         settings: Settings,
         application_name: String,
@@ -65,6 +74,7 @@ impl LeaseRenewal {
     ) -> Self {
         let owned_until = watch::Sender::new(leased_at + (LEASE - MARGIN));
         let mut task = JoinSet::new();
+        // This extends the lease unless it was released, the epoch has changed, or the server has restarted.
         let sql = format!(
             "SET LOCAL synchronous_commit = local;
              UPDATE pgoutbox.relay SET held_until = clock_timestamp() + interval '{} seconds'
@@ -74,19 +84,24 @@ impl LeaseRenewal {
             holder.epoch,
             holder.incarnation.condition()
         );
+
         let deadline = owned_until.clone();
         task.spawn(async move {
             loop {
                 sleep(CHECK_INTERVAL).await;
                 let now = Now::read();
-                if !(now + (LEASE / 2 - MARGIN)).has_reached(*deadline.borrow()) {
+                // The holder's own writes usually renew the lease, so this task waits until half of it has elapsed.
+                let is_half_elapsed = (now + (LEASE / 2 - MARGIN)).has_reached(*deadline.borrow());
+                if !is_half_elapsed {
                     continue;
                 }
+
                 let renew = async {
                     let session = connect(&settings, &application_name).await?;
                     session.has_rows("renewing the polling lease", Limits::INHERITED, &sql).await
                 };
                 match renew.await {
+                    // No row was updated, so this process no longer holds the lease.
                     Ok(false) => return,
                     Ok(true) => drop(deadline.send_replace(now + (LEASE - MARGIN))),
                     Err(failure) => debug!(%failure, "cannot renew the polling lease"),
@@ -96,9 +111,9 @@ impl LeaseRenewal {
         Self { owned_until, _task: task }
     }
 
-    /// The holder has renewed the lease with a write that began `at`.
-    pub(super) fn renewed(&self, at: Now) {
-        self.owned_until.send_replace(at + (LEASE - MARGIN));
+    /// Extends the deadline after the holder has renewed the lease with a write of its own.
+    pub(super) fn renewed(&self, write_began_at: Now) {
+        self.owned_until.send_replace(write_began_at + (LEASE - MARGIN));
     }
 }
 

@@ -1,4 +1,7 @@
-//! The stored members of a set of shards. An ordinary relay is a set of one.
+//! Reads which shards of a set have stored state and which are running, for status reports and configuration checks.
+//!
+//! An ordinary relay is a set of one. To change the number of shards, `reshard` creates *pending* shards, which do not
+//! run yet. Its *handover* activates them in place of the old ones, whose slots and publications it then drops.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +12,8 @@ use crate::postgres::store::schema::{TableState, table_state};
 use crate::primitives::advice::{Advice, RESHARD, RUN};
 use crate::primitives::failure::Failure;
 
-// By way of JSON, because the columns depend on the format.
+/// Selects a [`Member`] for each relay of the set `$1`. The membership is in the JSON column `resend` of the relay's second
+/// row, `<slot>/state`. Rows are converted to JSON, because the table of an earlier release may lack some columns.
 const MEMBERS: &str = "\
 SELECT relay.slot, shard,
        coalesce((to_jsonb(relay) ->> 'held_until')::timestamptz > clock_timestamp(), false)
@@ -24,11 +28,13 @@ ORDER BY relay.slot";
 #[derive(Clone, Debug, Deserialize)]
 pub struct Member {
     pub slot: String,
+    /// This is `None` for a relay that has never been sharded.
     shard: Option<Membership>,
-    /// A process holds its slot or its lease.
+    /// Whether a process holds the member's slot or polling lease.
     pub is_running: bool,
 }
 
+/// All stored members of a set, including the pending ones.
 #[derive(Clone, Debug, Default)]
 pub struct Members(pub Vec<Member>);
 
@@ -36,10 +42,11 @@ pub struct Members(pub Vec<Member>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SetStatus {
+    /// The number of shards.
     pub of: u32,
-    /// The shards without a running relay, if there are several.
+    /// The indexes of the shards without a running relay. It is always empty for a set of one.
     pub inactive: Vec<u32>,
-    /// The count for which `reshard` must be run to its end.
+    /// The number of shards that an unfinished `reshard` is changing to, if there is one.
     pub resharding_to: Option<u32>,
 }
 
@@ -54,24 +61,25 @@ impl Member {
 }
 
 impl Members {
+    /// Reads the members of `set`, which is the slot name in their common configuration.
     pub async fn read(session: &SqlSession, set: &str) -> Result<Self, Failure> {
-        if table_state(session, "relay", &[]).await? == TableState::Missing {
+        if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
             return Ok(Self::default());
         }
         session.read("reading `pgoutbox.relay`", MEMBERS, &[&set]).await.map(Self)
     }
 
-    /// The number of shards that relay the outbox now.
+    /// Returns the number of shards that the outbox is divided into now, or `None` if no such shard is stored.
     pub fn count(&self) -> Option<u32> {
         self.0.iter().filter(|it| !it.is_pending()).map(|it| it.shard().of).max()
     }
 
-    /// The number of shards that wait for the handover.
+    /// Returns the number of shards after the handover, or `None` if no shard is pending.
     pub fn pending_count(&self) -> Option<u32> {
         self.0.iter().find(|it| it.is_pending()).map(|it| it.shard().of)
     }
 
-    /// The previous set, if its objects remain to be dropped.
+    /// Returns the previous set, if its slots and publications remain to be dropped.
     pub fn replaced(&self) -> Option<ReplacedSet> {
         self.0.iter().find_map(|it| it.shard.as_ref()?.replaces)
     }
@@ -80,38 +88,49 @@ impl Members {
         self.0.iter().find(|it| it.shard() == shard)
     }
 
-    /// `None` for an ordinary relay without a reshard.
+    /// Summarizes the set. Returns `None` if there is at most one shard and no unfinished reshard.
     pub fn status(&self) -> Option<SetStatus> {
-        let of = self.count()?;
-        let is_inactive = |it: &Shard| of > 1 && self.get(*it).is_none_or(|it| !it.is_running);
-        let inactive = Shard::all(of).filter(is_inactive).map(|it| it.index).collect();
-        let resharding_to = self.pending_count().or(self.replaced().map(|_| of));
-        (of > 1 || resharding_to.is_some()).then_some(SetStatus { of, inactive, resharding_to })
+        let shard_count = self.count()?;
+        let is_inactive = |shard: &Shard| {
+            shard_count > 1 && self.get(*shard).is_none_or(|member| !member.is_running)
+        };
+        let inactive =
+            Shard::all(shard_count).filter(is_inactive).map(|shard| shard.index).collect();
+
+        let resharding_to = match self.pending_count() {
+            // The handover is done, but the previous set remains to be dropped.
+            None if self.replaced().is_some() => Some(shard_count),
+            pending_count => pending_count,
+        };
+        let is_sharded = shard_count > 1 || resharding_to.is_some();
+        is_sharded.then_some(SetStatus { of: shard_count, inactive, resharding_to })
     }
 }
 
 impl SetStatus {
-    /// The inactive shards in words, with the fix.
+    /// Describes the inactive shards and the fix, if there are any.
     pub fn inactivity(&self) -> Option<Advice> {
         let first = self.inactive.first()?;
-        let of = self.of;
+        let shard_count = self.of;
         let indexes: Vec<_> = self.inactive.iter().map(u32::to_string).collect();
         Some(Advice {
-            cause: format!("no relay is running for shard {} of {of}", indexes.join(", ")),
+            cause: format!("no relay is running for shard {} of {shard_count}", indexes.join(", ")),
             fix: format!("start each one, as in `{RUN} --shard {first}`"),
         })
     }
 
-    /// The same for an unfinished reshard.
+    /// Describes the unfinished reshard and the fix, if there is one. It can be canceled only before the handover.
     pub fn unfinished_reshard(&self) -> Option<Advice> {
-        let to = self.resharding_to?;
-        let of = self.of;
-        let cancel = format!(", or cancel it with `{RESHARD} --url ADMIN --to {of}`");
+        let target_count = self.resharding_to?;
+        let shard_count = self.of;
+        let cancel = format!(", or cancel it with `{RESHARD} --url ADMIN --to {shard_count}`");
         Some(Advice {
-            cause: format!("the reshard to {to} is unfinished, so unused slots may retain WAL"),
+            cause: format!(
+                "the reshard to {target_count} is unfinished, so unused slots may retain WAL"
+            ),
             fix: format!(
-                "unless it is still running: `{RESHARD} --url ADMIN --to {to}`{}",
-                if to == of { "" } else { &cancel }
+                "unless it is still running: `{RESHARD} --url ADMIN --to {target_count}`{}",
+                if target_count == shard_count { "" } else { &cancel }
             ),
         })
     }

@@ -1,4 +1,5 @@
-//! The format 1 view of the state, from which an earlier release resumes after a rollback. Pure.
+//! Converts the state to the older storage format 1, without I/O. The relay stores this *mirror* together with its
+//! state, so that an earlier release can resume from it after a downgrade without skipping a row.
 
 use std::collections::BTreeMap;
 
@@ -7,41 +8,56 @@ use serde_json::json;
 use super::state::{Checkpoint, Source, State};
 use crate::postgres::table::PgSnapshot;
 
-/// No later than the progress of any streamed table; polling lists its pins separately.
+/// Returns format 1's single snapshot, whose visible rows count as processed, or `None` if there is none yet.
+///
+/// A streaming relay gets the oldest snapshot of any table. A polling relay gets the one that its unpinned tables share,
+/// because [`mirrored_polling`] lists the pinned tables separately.
 pub(super) fn mirrored_snapshot(state: &State) -> Option<&PgSnapshot> {
     let shared = &state.checkpoint.progress.snapshot;
     if state.checkpoint.source == Source::Tables {
         return Some(shared);
     }
-    let pins = state.registry.tables.values().filter(|entry| entry.pin.is_some());
-    let known = Some(shared).filter(|it| !it.is_empty());
-    let all = pins.map(|entry| &entry.progress.snapshot).chain(known);
-    all.reduce(|oldest, next| if next.covers(oldest) { oldest } else { next })
+    let pinned = state.registry.tables.values().filter(|entry| entry.pin.is_some());
+    let shared_if_known = if shared.is_empty() { None } else { Some(shared) };
+    let snapshots = pinned.map(|entry| &entry.progress.snapshot).chain(shared_if_known);
+    snapshots.reduce(|oldest, next| if next.covers(oldest) { oldest } else { next })
 }
 
-/// A doubtful fingerprint keeps a format 1 binary from advancing its snapshot.
+/// Returns the fingerprint of each published table, by `schema.table`. A fingerprint summarizes the catalog rows that put
+/// the table in the publication, so that a change can be detected.
 pub(super) fn mirrored_fingerprints(state: &State) -> BTreeMap<String, String> {
     let mirrored = state.registry.tables.values().filter_map(|entry| {
-        let doubt = if entry.pin.is_some() { "/?" } else { "" };
-        Some((
-            entry.name.to_string(),
-            format!("{}{doubt}", entry.fingerprint.as_ref()?.split('#').next()?),
-        ))
+        // Format 1 knows only the part before `#`.
+        let fingerprint = entry.fingerprint.as_ref()?.split('#').next()?;
+        // This suffix tells a format 1 binary that rows may have been missed, which keeps it from advancing its snapshot.
+        let suffix = if entry.pin.is_some() { "/?" } else { "" };
+        Some((entry.name.to_string(), format!("{fingerprint}{suffix}")))
     });
     mirrored.collect()
 }
 
+/// Returns format 1's polling state as JSON, or `None` if the relay streams. Its main keys are:
+///
+/// - `lsn`: the position after the current one, from which the earlier release numbers its events;
+/// - `held`: the snapshot of each pinned table, by its SQL name;
+/// - `once`: a backfill that starts at the snapshot `from`. `is_copy` says that it reads all existing rows, and the
+///   empty `only` that no condition limits them.
 pub(super) fn mirrored_polling(state: &State) -> Option<String> {
     let Checkpoint { source: Source::Tables, position, progress, .. } = &state.checkpoint else {
         return None;
     };
     let entries = || state.registry.tables.values();
     let pinned = entries().filter(|entry| entry.pin.is_some());
-    let held: BTreeMap<_, _> =
+    let pinned_snapshots: BTreeMap<_, _> =
         pinned.map(|entry| (entry.name.sql(), &entry.progress.snapshot)).collect();
-    let is_backfill = !held.is_empty() && entries().all(|entry| entry.mark.is_none());
-    let once = is_backfill.then(
+
+    // No backfill is requested if any table is polled by its status column (`mark`).
+    let is_backfill = !pinned_snapshots.is_empty() && entries().all(|entry| entry.mark.is_none());
+    let backfill = is_backfill.then(
         || json!({"is_copy": progress.snapshot.is_empty(), "from": progress.snapshot, "only": {}}),
     );
-    Some(json!({"lsn": position.plus(1), "rows": 0, "held": held, "once": once}).to_string())
+    Some(
+        json!({"lsn": position.plus(1), "rows": 0, "held": pinned_snapshots, "once": backfill})
+            .to_string(),
+    )
 }

@@ -1,4 +1,7 @@
-//! Tells a session's own writes from those of others.
+//! Distinguishes the relay's own transactions from those of other clients.
+//!
+//! Storing progress takes a transaction, which changes the server's snapshot. If the relay mistook that for application
+//! activity, it would keep reading tables and storing progress on an idle database.
 
 use std::collections::VecDeque;
 
@@ -6,7 +9,7 @@ use crate::postgres::table::PgSnapshot;
 
 const REMEMBERED: usize = 32;
 
-/// The session's latest transaction IDs.
+/// The IDs of the latest transactions that this relay session has committed, newest first.
 #[derive(Clone, Debug, Default)]
 pub struct OwnTransactions(VecDeque<u64>);
 
