@@ -1,4 +1,8 @@
-//! The session that holds the epoch, and its fenced writes.
+//! Lets the running relay session own its stored state and write it.
+//!
+//! A session takes ownership by incrementing the *epoch* in the relay's row of `pgoutbox.relay`. Its writes are *fenced*: they
+//! have no effect once the epoch has changed, or the server has restarted or failed over. A session that reads tables also
+//! holds a *lease*, which keeps other instances from taking over until it expires. Every write renews the lease.
 
 use std::time::Duration;
 
@@ -18,32 +22,42 @@ use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Debug)]
 pub struct Owner {
+    /// The slot, the epoch and the server run that every write checks.
     pub holder: ParkingHolder,
-    /// How long each write holds the lease; zero while the slot keeps other processes out.
+    /// How long each write extends the lease. It is zero while streaming, because the slot then keeps other processes out.
     pub lease: Duration,
-    /// Every write exempts their rows.
+    /// Receipts that could not be stored. The next write of the state exempts their rows from the audit.
     pub discarded: DiscardedReceipts,
     state: State,
-    /// The transaction that wrote `state`.
+    /// The ID of the transaction that wrote `state`. If the stored one differs, `state` is outdated.
     writer: i64,
+    /// The latest transactions that this owner has committed.
     transactions: OwnTransactions,
     renewal: Option<LeaseRenewal>,
 }
 
 impl Owner {
-    /// Raises the epoch and commits `state`, which was read under `edit`.
+    /// Takes ownership by raising the epoch, and commits `state`, which must have been read in `transaction`.
     pub async fn take(
-        mut edit: Edit<'_>,
+        mut transaction: Edit<'_>,
         mut state: State,
         catalog: &Catalog,
         lease: Duration,
         discarded: DiscardedReceipts,
     ) -> Result<Self, Failure> {
-        let holder = edit.take(&mut state, catalog).await?;
-        let writer = edit.commit_with_lease(&state, Some(lease)).await?;
+        let holder = transaction.take(&mut state, catalog).await?;
+        let writer_xid = transaction.commit_with_lease(&state, Some(lease)).await?;
         let mut transactions = OwnTransactions::default();
-        transactions.remember(writer.unsigned_abs());
-        Ok(Self { holder, lease, discarded, state, writer, transactions, renewal: None })
+        transactions.remember(writer_xid.unsigned_abs());
+        Ok(Self {
+            holder,
+            lease,
+            discarded,
+            state,
+            writer: writer_xid,
+            transactions,
+            renewal: None,
+        })
     }
 
     /// Keeps the lease from expiring between writes, for as long as the owner exists.
@@ -57,17 +71,17 @@ impl Owner {
             Some(LeaseRenewal::start(settings.clone(), application_name, &self.holder, leased_at));
     }
 
-    /// Follows the time up to which the lease allows sending.
+    /// Subscribes to the deadline up to which the lease allows sending. Returns `None` unless the lease is being renewed.
     pub fn owned_until(&self) -> Option<watch::Receiver<Now>> {
         self.renewal.as_ref().map(|it| it.owned_until.subscribe())
     }
 
-    /// Stops all sending, so that the lease can be released.
+    /// Stops renewing the lease and expires the sending deadline, so that the lease can be released.
     pub fn end_renewal(&mut self) {
         self.renewal = None;
     }
 
-    /// The state as it was last written.
+    /// Returns the state as it was last written.
     pub fn state(&self) -> &State {
         &self.state
     }
@@ -86,34 +100,39 @@ impl Owner {
             if exemptions.affects(&state) {
                 exemptions.apply(&self.state, &mut state, current_horizon(session).await?);
             }
-            let ParkingHolder { slot, epoch, incarnation, .. } = &self.holder;
+
+            let ParkingHolder { slot, epoch, incarnation: server_run, .. } = &self.holder;
             let has_new_registry = state.registry != self.state.registry;
             let save = Save {
                 slot,
                 epoch: *epoch,
-                incarnation,
+                incarnation: server_run,
                 writer: Some(self.writer),
                 has_new_registry,
                 has_epoch: true,
                 lease: Some(self.lease),
             };
+
             let began = Now::read();
             match save.run(session, &state).await? {
-                Some(writer) => {
-                    self.renewal.iter().for_each(|renewal| renewal.renewed(began));
+                Some(writer_xid) => {
+                    if let Some(renewal) = &self.renewal {
+                        renewal.renewed(began);
+                    }
                     self.state = state;
-                    self.writer = writer;
+                    self.writer = writer_xid;
                     self.discarded.remove(&exemptions);
-                    self.transactions.remember(writer.unsigned_abs());
+                    self.transactions.remember(writer_xid.unsigned_abs());
                     return Ok(());
                 }
+                // Nothing was written, because `self.state` is outdated or this session is fenced.
                 None => self.reload(session).await?,
             }
         }
     }
 
     /// Commits a fenced transaction, which flushes the WAL: otherwise a crash could undo an asynchronous commit whose
-    /// event was published. Unlike the WAL functions, this works on every server.
+    /// event was delivered. Unlike `pg_current_wal_flush_lsn` and the like, this is available on every server.
     pub async fn flush(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::SkipFlush) {
             return Ok(());
@@ -133,12 +152,12 @@ impl Owner {
         &self.transactions
     }
 
-    /// Whether `failure` means that the session has lost its epoch or its server.
+    /// Whether `failure` means that another session has raised the epoch, or that the server has restarted or failed over.
     pub fn is_fenced(failure: &Failure) -> bool {
         matches!(failure.peer_code(), Some(OTHER_HOLDER | RESTARTED))
     }
 
-    /// Explains why a fenced statement found no row.
+    /// Returns the failure that explains why a fenced statement found no row: a server restart, or else a takeover.
     pub async fn fenced(&self, session: &SqlSession) -> Failure {
         self.holder.incarnation.verify(session).await.err().unwrap_or_else(|| {
             let message =
@@ -147,16 +166,24 @@ impl Owner {
         })
     }
 
+    /// Adopts the state that another transaction has written under this epoch. Fails if this session is fenced.
     async fn reload(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let stored = Stored::read(session, &self.holder.slot).await?;
         self.holder.incarnation.verify(session).await?;
-        let stored = stored.filter(|it| {
-            it.is_trusted && it.row.epoch == self.holder.epoch && it.writer != Some(self.writer)
+
+        // State is not trusted if it was restored from a dump.
+        let newer = stored.filter(|stored| {
+            stored.is_trusted
+                && stored.row.epoch == self.holder.epoch
+                && stored.writer != Some(self.writer)
         });
-        let Some(current) = stored.and_then(|it| it.current().cloned().zip(it.writer)) else {
+        let Some((state, writer_xid)) =
+            newer.and_then(|stored| stored.current().cloned().zip(stored.writer))
+        else {
             return Err(self.fenced(session).await);
         };
-        (self.state, self.writer) = current;
+        self.state = state;
+        self.writer = writer_xid;
         Ok(())
     }
 }

@@ -1,7 +1,11 @@
-//! Events that could not be delivered, kept in `pgoutbox.parked` until they can be.
+//! Reads and writes `pgoutbox.parked`, which stores the events that could not be delivered.
 //!
-//! What is kept is the row, not the message: a route that was corrected helps it. Only the relay that holds the
-//! slot writes here, except for `pgoutbox parked`, which asks it to.
+//! The table holds an event's outbox row rather than its encoded message, so that a corrected route applies to the next
+//! attempt. Every change requires ownership of the relay, which an [`EpochHolder`] proves. The command `pgoutbox parked`
+//! therefore asks a running relay to make its changes.
+//!
+//! The parked events of one sink, table and ordering key form a *queue*. A stored event is a *copy* if a backfill or a poll
+//! will read its outbox row again.
 
 mod text;
 mod stored;

@@ -1,4 +1,12 @@
-//! Stored events whose rows a table read will return again, under new positions.
+//! Reconciles `pgoutbox.parked` with the outbox tables before a backfill or a poll reads them, and moves stored events
+//! after a restore or a reshard.
+//!
+//! A stored event is a *copy* if the read will return its outbox row again, under a new position. To keep each key in order,
+//! either the copy is removed, or the read omits the row. They are matched by a *digest*, a hash of the event's values.
+//!
+//! The column `fate` has an event's state. A `parked` event waits in the *queue* of its key, ordered by `commit_lsn` and
+//! `ordinal`. A `dead` or `skipped` one has been set aside. A `halted` one is stored only for operators to see, and is not
+//! settled. The methods here act on the events of the relay that the [`EpochHolder`] names.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,18 +35,17 @@ const DOING: &str = "comparing `pgoutbox.parked` with the outbox tables";
 const RENUMBERED: Lsn = Lsn::ZERO;
 
 impl ParkingHolder {
-    /// For reading the stored events of another relay.
+    /// Returns a holder for the relay `slot`, which must be used only to read that relay's stored events.
     #[must_use]
     pub fn of_relay(&self, slot: &str) -> Self {
         Self { slot: slot.to_owned(), ..self.clone() }
     }
 
-    /// The tables that have stored events.
     pub async fn tables(&self, session: &SqlSession) -> Result<HashSet<TableName>, Failure> {
         self.tables_where(session, "true").await
     }
 
-    /// Those with events that [`ParkingHolder::release_copies`] may remove.
+    /// Returns the tables that have queued events, which are those that [`Self::remove_copies`] may remove.
     pub async fn tables_with_queues(
         &self,
         session: &SqlSession,
@@ -72,11 +79,14 @@ impl ParkingHolder {
             .collect())
     }
 
-    /// Removes the parked copies of the rows that meet `condition`, which must be certain to be read: an earlier event
-    /// of their key may be among those rows, and would otherwise queue behind them. Only the tail of a queue is removed,
-    /// so that no event that exists only here overtakes. Events from `repeated_from` on cannot: they follow the read.
-    /// Events before `kept_before` stay unless the read has such an earlier row, and so keep their commit order.
-    /// A dry run fails for the same reasons, but removes nothing.
+    /// Removes the parked copies of the rows that meet the SQL `condition`. The caller must be certain to read those rows.
+    ///
+    /// The read may return an earlier event of a copy's key, which would otherwise queue behind the copy. A copy stays if
+    /// an event that exists only in the store follows it in its queue, because that event would overtake it.
+    ///
+    /// - The slot streams the events from `repeated_from` on again after the read, so they do not make a copy stay.
+    /// - Copies before `kept_before` stay, and so keep their commit order, unless the read has an earlier row of their key.
+    /// - A dry run fails for the same reasons as a real one, but removes nothing.
     pub async fn release_copies(
         &self,
         session: &SqlSession,
@@ -84,12 +94,14 @@ impl ParkingHolder {
         condition: &str,
         repeated_from: Lsn,
         kept_before: Option<Lsn>,
-        is_dry: bool,
+        is_dry_run: bool,
     ) -> Result<(), Failure> {
         if sabotage::active(Fault::IgnoreCopies) {
             return Ok(());
         }
-        let only = kept_before.zip(preceded_copies(table, condition)).map_or(
+
+        // This limits the removal to the copies that `kept_before` does not protect.
+        let restriction = kept_before.zip(preceded_copies(table, condition)).map_or(
             String::new(),
             |(position, ids)| {
                 format!(
@@ -98,6 +110,9 @@ impl ParkingHolder {
                 )
             },
         );
+        // `is_tail` is never NULL, so a dry run evaluates everything and selects nothing.
+        let dry_run_test = if is_dry_run { " IS NULL" } else { "" };
+        // The window runs through each queue from its end. `is_tail` holds for the copies up to the first event that must stay.
         let sql = format!(
             "SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
@@ -105,11 +120,11 @@ impl ParkingHolder {
                      SELECT location, is_copy AND bool_and(is_copy OR commit_lsn >= '{repeated_from}')
                                 OVER (PARTITION BY key ORDER BY commit_lsn DESC, ordinal DESC) AS is_tail
                      FROM matched WHERE fate = 'parked' AND NOT {IS_LETTER}) AS queued
-                 WHERE is_tail{}{only}))",
+                 WHERE is_tail{}{restriction}))",
             self.matched(table, &table.name, condition),
             table.is_same(),
             self.locks_epoch(),
-            if is_dry { " IS NULL" } else { "" }
+            dry_run_test
         );
         session.execute(DOING, Limits::SCAN, &sql).await
     }
@@ -134,7 +149,8 @@ impl ParkingHolder {
             return Ok(filter);
         }
 
-        // This selects the last event of each key that has several parked events.
+        // This selects the last event of each key that has several parked events. If that is older than a copy ahead of it,
+        // the filter must not omit the copy's row, or the key would end on the older event.
         let sql = format!(
             "SELECT to_json(parked) FROM pgoutbox.parked WHERE ctid = ANY (ARRAY(
                  SELECT (array_agg(ctid ORDER BY commit_lsn DESC, ordinal DESC))[1] FROM pgoutbox.parked
@@ -150,7 +166,7 @@ impl ParkingHolder {
         Ok(filter)
     }
 
-    /// The digests of the table's skipped and dead-lettered events, whether or not their rows are published.
+    /// Returns the digests of the table's skipped and dead-lettered events, whether or not their rows are processed.
     pub async fn discarded(
         &self,
         session: &SqlSession,
@@ -186,7 +202,7 @@ impl ParkingHolder {
         each_event(session, source, Limits::INHERITED, &sql, visit).await
     }
 
-    /// The last stored place that is not after `limit`.
+    /// Returns the last place of a stored event whose commit is at or before `limit`.
     pub async fn last_place(
         &self,
         session: &SqlSession,
@@ -198,11 +214,13 @@ impl ParkingHolder {
         Ok(row.and_then(|row| row.get::<_, &str>(0).parse().ok()))
     }
 
-    /// Moves all stored events to [`RENUMBERED`] in their order, because their positions belong to another server.
+    /// Moves all stored events to [`RENUMBERED_LSN`] in their order, because after a restore their LSNs are another server's.
     pub async fn renumber(&self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::KeepForeignPositions) {
             return Ok(());
         }
+        // The new ordinals continue after those that are already in use at that LSN. `execute_fenced` defines the relation
+        // `holder`, which is empty if this session has lost ownership, and passes the slot as `$1`.
         let sql = format!(
             "UPDATE pgoutbox.parked AS kept SET commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
              FROM holder, (
@@ -214,8 +232,8 @@ impl ParkingHolder {
         self.change(session, "renumbering parked events", &sql, &[]).await.map(drop)
     }
 
-    /// Takes over the skipped events of the relay `from`: those whose rows meet the condition, or else all. They are
-    /// [renumbered](RENUMBERED), because their positions belong to another stream.
+    /// Takes over skipped events from the relay `from`. `rows` selects them by their table and an SQL condition on their
+    /// outbox rows, and `None` takes all. They move to [`RENUMBERED_LSN`], because their positions belong to another stream.
     pub async fn adopt_skipped(
         &self,
         session: &SqlSession,
@@ -227,12 +245,13 @@ impl ParkingHolder {
             let matched = previous.matched(table, &table.name, condition);
             format!("ctid = ANY (ARRAY({matched} SELECT location FROM matched WHERE is_copy))")
         });
-        let own = literal(&self.slot);
+        let own_slot = literal(&self.slot);
         let from = literal(from);
+        // The new ordinals continue after those that this relay already uses at that LSN.
         let sql = format!(
-            "UPDATE pgoutbox.parked AS kept SET slot = {own}, commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
+            "UPDATE pgoutbox.parked AS kept SET slot = {own_slot}, commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
              FROM (SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
-                              SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = {own} AND commit_lsn = '{RENUMBERED}') AS ordinal
+                              SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = {own_slot} AND commit_lsn = '{RENUMBERED}') AS ordinal
                    FROM pgoutbox.parked WHERE slot = {from} AND fate = 'skipped' AND {chosen}) AS ranked
              WHERE kept.ctid = ranked.location"
         );
@@ -246,32 +265,40 @@ impl ParkingHolder {
         session: &SqlSession,
         catalog: &Catalog,
     ) -> Result<(), Failure> {
-        let stored = self.tables(session).await?;
+        let stored_names = self.tables(session).await?;
         let tables = || catalog.tables.values();
-        let is_unknown =
-            |name: &&TableName| !name.schema.is_empty() && tables().all(|it| it.name != **name);
-        let may_be_renamed = |table: &&Arc<Table>| {
-            !stored.contains(&table.name) && table.may_select() && table.check_shape().is_ok()
+        // An empty schema stands for logical messages, which have no table.
+        let is_unknown = |name: &&TableName| {
+            !name.schema.is_empty() && tables().all(|table| table.name != **name)
         };
-        for old in stored.iter().filter(is_unknown) {
-            let mut found = Vec::new();
+        let may_be_renamed = |table: &&Arc<Table>| {
+            !stored_names.contains(&table.name) && table.may_select() && table.check_shape().is_ok()
+        };
+
+        for old in stored_names.iter().filter(is_unknown) {
+            let mut candidate_renames = Vec::new();
             for table in tables().filter(may_be_renamed) {
                 let matched = self.matched(table, old, "true");
                 let sql = format!("{matched} SELECT 1 FROM matched WHERE is_copy LIMIT 1");
                 if session.has_rows(DOING, Limits::SCAN, &sql).await? {
-                    found.push((old.clone(), table.name.clone()));
+                    candidate_renames.push((old.clone(), table.name.clone()));
                 }
             }
-            if found.len() == 1 {
-                rename_tables(session, self, &found).await?;
+            if candidate_renames.len() == 1 {
+                rename_tables(session, self, &candidate_renames).await?;
             }
         }
         Ok(())
     }
 
-    /// A `WITH` clause for the events stored under `name`. `is_copy` compares what [`digest`] hashes with the table's rows.
+    /// Returns a `WITH` clause that compares stored events with outbox rows, by the columns that [`digest`] hashes. It defines:
+    ///
+    /// - `stored`: the events stored under `name`, with their `ctid` as `location`, and a hash of their ID as `id`;
+    /// - `present`: the hashed values of the rows of `table` that meet `condition` and have one of those IDs;
+    /// - `matched`: all of `stored`, with `is_copy` set if such a row has the same values.
     fn matched(&self, table: &Table, name: &TableName, condition: &str) -> String {
-        let in_store = |name: &str| {
+        // This finds a column in a stored event's arrays, and hashes its unescaped value. An omitted value has only its length.
+        let hashed_stored_value = |name: &str| {
             format!(
             "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
                   concat(CASE WHEN is_escaped THEN convert_from(decode(raw, 'escape'), {ENCODING}) ELSE raw END) AS value
@@ -279,11 +306,12 @@ impl ParkingHolder {
             hashed("value"), stored_forms(name)
         )
         };
-        let each = |value: &dyn Fn(&str) -> String| {
+        let digest_list = |hash_column: &dyn Fn(&str) -> String| {
             let columns =
                 digest_columns(&table.shape).filter_map(|index| table.shape.columns.get(index));
-            columns.map(|column| value(&column.name)).collect::<Vec<_>>().join(", ")
+            columns.map(|column| hash_column(&column.name)).collect::<Vec<_>>().join(", ")
         };
+
         format!(
             "WITH stored AS MATERIALIZED (
                  SELECT ctid AS location, fate, class, key, commit_lsn, ordinal, {} AS id, ARRAY[{}] AS content FROM pgoutbox.parked
@@ -293,16 +321,19 @@ impl ParkingHolder {
                  WHERE EXISTS (SELECT FROM stored) AND {condition} AND {} IN (SELECT id FROM stored)
              ), matched AS (
                  SELECT stored.*, present.content IS NOT NULL AS is_copy FROM stored LEFT JOIN present USING (content))",
-            in_store(&table.id), each(&in_store), literal(&self.slot), stored_forms(&name.schema), stored_forms(&name.table),
-            each(&in_row), table.name.sql(), in_row(&table.id)
+            hashed_stored_value(&table.id), digest_list(&hashed_stored_value), literal(&self.slot), stored_forms(&name.schema), stored_forms(&name.table),
+            digest_list(&in_row), table.name.sql(), in_row(&table.id)
         )
     }
 }
 
-/// A query on [`ParkingHolder::matched`]: the IDs of each key in which a row that is not stored precedes one that is.
+/// Returns a query for the hashed IDs of each key in which a row that is not stored precedes one that is. It needs the
+/// relations of [`EpochHolder::matching_cte_sql`]. Returns `None` if the order or the key of rows cannot be expressed in SQL.
 fn preceded_copies(table: &Table, condition: &str) -> Option<String> {
-    // Without its transaction ID or order value, a row can make the backfill repeat delivered ones.
     let (xid, order) = table.transaction_columns()?;
+    // The arguments are a row's hashed ID (0), its key (1), its order value (2, called `place`) and the table (3). `early`
+    // has the rows up to the last one that is stored, and `judged` compares the places within each key.
+    // If any row lacks its transaction ID or order value, all keys count, because the backfill may then repeat delivered rows.
     Some(format!(
         "SELECT id FROM (
              SELECT id, bool_or(place IS NULL) OVER same_key
@@ -317,12 +348,14 @@ fn preceded_copies(table: &Table, condition: &str) -> Option<String> {
     ))
 }
 
+/// Returns an SQL expression for the hash of `text`, or for its length if it is so large that it may not have been stored.
 fn hashed(text: &str) -> String {
     format!(
         "CASE WHEN octet_length({text}) > {KEPT_VALUE} THEN octet_length({text}) ELSE hashtextextended({text} COLLATE \"C\", 0) END"
     )
 }
 
+/// Applies [`hash_sql`] to a column of an outbox row.
 fn in_row(column: &str) -> String {
     hashed(&format!("concat({})", escape_identifier(column)))
 }
@@ -334,6 +367,7 @@ fn order_value(table: &Table, stored: &ParkedEvent) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
+/// Runs `sql`, which selects rows of `pgoutbox.parked` as JSON, and passes each decoded event to `visit`.
 async fn each_event(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -344,12 +378,12 @@ async fn each_event(
     if sabotage::active(Fault::IgnoreCopies) {
         return Ok(());
     }
-    let mut shapes = Vec::new();
-    let each = session.each_text(DOING, limits, sql, |row| {
+    let mut shape_cache = Vec::new();
+    let visit_all = session.each_text(DOING, limits, sql, |row| {
         let stored: StoredEvent<'_> = serde_json::from_str(row.get(0).unwrap_or_default())
             .map_err(|error| Failure::definite(DOING).cause(error))?;
-        visit(&event(source, &stored, &mut shapes));
+        visit(&event(source, &stored, &mut shape_cache));
         Ok(())
     });
-    each.await
+    visit_all.await
 }

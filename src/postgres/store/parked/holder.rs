@@ -1,7 +1,7 @@
-//! The right to write: the relay that took the slot last has it.
+//! Fences the writes to `pgoutbox.parked`, so that only the session that took the relay over last can change it.
 //!
-//! A relay that has lost the slot may not know it yet. So each write locks the relay's row in `pgoutbox.relay` and looks
-//! at its epoch, which whoever takes the slot raises first.
+//! A process that has lost the slot may not know that yet. So whoever takes over first increments the *epoch* in the relay's
+//! row of `pgoutbox.relay`, and each write locks that row and checks that the epoch is still its own.
 
 use tokio_postgres::types::ToSql;
 
@@ -14,7 +14,7 @@ use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// The code of the failure of a write after another relay took the slot.
+/// The failure code of a write that was rejected because another session has raised the epoch.
 pub const OTHER_HOLDER: &str = "epoch";
 
 const TAKE: &str = "\
@@ -22,15 +22,17 @@ UPDATE pgoutbox.relay SET epoch = epoch + 1, updated_at = now()
 WHERE slot = $1
 RETURNING epoch, current_setting('server_encoding'), set_config('synchronous_commit', 'local', true)";
 
-/// The relay that has the slot, as far as it knows.
+/// A session's claim to own a relay. It may be outdated, so every write checks it against the database.
 #[derive(Clone, Debug)]
 pub struct ParkingHolder {
     pub slot: String,
-    /// One more each time that a session gets the slot.
+    /// The epoch that this session set when it took over.
     pub epoch: i64,
+    /// The run of the server in which the epoch was taken. A restart or failover fences this holder too.
     pub incarnation: Incarnation,
-    /// The session confirms a slot. Otherwise it must call no WAL function.
+    /// Whether the session confirms positions to a slot. One that only polls must not call PostgreSQL's WAL functions.
     pub streams: bool,
+    /// Determines which bytes must be escaped in this database's text columns.
     pub(super) column: TextColumn,
 }
 
@@ -41,63 +43,74 @@ impl ParkingHolder {
         Self::take_on(session, slot, Incarnation::read(session).await?).await
     }
 
-    /// Takes the right from whoever had it, and forgets copies of events that the slot sends again.
+    /// Raises the epoch, which fences the previous holder. It also deletes the stored copies of `halted` events: those were
+    /// never confirmed, so the source delivers them again.
     pub(in crate::postgres::store) async fn take_on(
         session: &SqlSession,
         slot: &str,
-        incarnation: Incarnation,
+        server_run: Incarnation,
     ) -> Result<Self, Failure> {
-        let doing = "taking over `pgoutbox.parked`";
-        let Some(row) = session.query_opt(doing, TAKE, &[&slot]).await? else {
-            return Err(Failure::definite(format!("{doing}: slot `{slot}` has no relay state"))
+        let context = "taking over `pgoutbox.parked`";
+        let Some(row) = session.query_opt(context, TAKE, &[&slot]).await? else {
+            return Err(Failure::definite(format!("{context}: slot `{slot}` has no relay state"))
                 .fix(format!("`{INIT}`")));
         };
-        let column = TextColumn::of(row.get(1));
-        let holder =
-            Self { slot: slot.to_owned(), epoch: row.get(0), incarnation, streams: true, column };
-        let copies = "DELETE FROM pgoutbox.parked AS kept USING holder \
+        let encoding = TextColumn::of(row.get(1));
+        let holder = Self {
+            slot: slot.to_owned(),
+            epoch: row.get(0),
+            incarnation: server_run,
+            streams: true,
+            column: encoding,
+        };
+
+        let delete_halted = "DELETE FROM pgoutbox.parked AS kept USING holder \
                       WHERE kept.slot = holder.slot AND kept.fate = 'halted'";
-        holder.change(session, doing, copies, &[]).await?;
+        holder.change(session, context, delete_halted, &[]).await?;
         Ok(holder)
     }
 
-    /// An SQL condition that holds while this session has the epoch, on the server where it took it.
+    /// Returns an SQL condition that holds while this session has the epoch, in the server run in which it took it.
     pub fn has_epoch(&self) -> String {
         format!("EXISTS ({})", self.own_row())
     }
 
-    /// The same, and no other session can take the epoch until the transaction ends.
+    /// Like [`Self::has_epoch_sql`], but the condition also keeps others from raising the epoch until the transaction ends.
     pub fn locks_epoch(&self) -> String {
         format!("EXISTS ({} FOR SHARE)", self.own_row())
     }
 
     fn own_row(&self) -> String {
-        let Self { slot, epoch, incarnation, .. } = self;
+        let Self { slot, epoch, incarnation: server_run, .. } = self;
         format!(
             "SELECT FROM pgoutbox.relay WHERE slot = {} AND epoch = {epoch} AND {}",
             literal(slot),
-            incarnation.condition()
+            server_run.condition()
         )
     }
 
-    /// The stream position from which on the session's writes so far are as durable as the slot (guarantee 3).
+    /// Returns the barrier of the session's writes so far. Once the stream has reached that position, they survive any
+    /// failover that the slot survives.
     pub async fn barrier(&self, session: &SqlSession) -> Result<Lsn, Failure> {
         if !self.streams {
-            // The checkpoint follows these writes in the same WAL.
+            // Polling need not wait: it stores its progress later in the same WAL, so no standby has that without these writes.
             return Ok(Lsn::ZERO);
         }
-        // Without a code, because the write itself has not failed.
+        // The SQLSTATE is dropped, because the caller would take it as proof that the preceding write has failed.
         functions::wal_end(session).await.map_err(|failure| Failure::transient(failure.to_string()))
     }
 
-    /// Runs `sql`, which changes rows `AS kept` and is joined with `holder`: that has a row only while the right is ours.
-    /// `$1` and `$2` are taken. Gives the places of the changed rows, in order.
+    /// Runs an `INSERT`, `UPDATE` or `DELETE`, and returns the places of the changed rows in order. Fails with [`EPOCH_LOST`]
+    /// if this holder is fenced. `context` describes the operation in error messages.
     ///
-    /// The commit waits for this server's disk, since it settles events, and for no standby, which may be away.
+    /// `sql` must refer to the table as `pgoutbox.parked AS kept`, and join it with the relation `holder`, which is empty if
+    /// this holder is fenced. `$1` is the slot and `$2` the epoch, so `parameters` start at `$3`.
+    ///
+    /// The commit waits for this server's disk, because it settles events, but not for a standby, which may be unavailable.
     pub(super) async fn change(
         &self,
         session: &SqlSession,
-        doing: &str,
+        context: &str,
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Place>, Failure> {
@@ -111,10 +124,13 @@ impl ParkingHolder {
                     ARRAY(SELECT concat(commit_lsn, ':', ordinal) FROM changed
                           ORDER BY commit_lsn, ordinal)"
         );
-        let ours: [&(dyn ToSql + Sync); 2] = [&self.slot, &self.epoch];
-        let row = session.query_one(doing, &sql, &[&ours, parameters].concat()).await?;
-        if !row.get::<_, bool>(0) {
-            let message = format!("{doing}: another relay holds the slot");
+        let fence_parameters: [&(dyn ToSql + Sync); 2] = [&self.slot, &self.epoch];
+        let row =
+            session.query_one(context, &sql, &[&fence_parameters, parameters].concat()).await?;
+
+        let has_epoch: bool = row.get(0);
+        if !has_epoch {
+            let message = format!("{context}: another relay holds the slot");
             return Err(Failure::definite(message).code(OTHER_HOLDER));
         }
         let places: Vec<&str> = row.get(1);

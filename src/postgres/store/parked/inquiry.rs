@@ -1,4 +1,8 @@
-//! What `trace` and `wait` ask about parked events.
+//! Answers the questions of the commands `trace` and `wait` about `pgoutbox.parked`: which event blocks a given one, and
+//! which earlier events are still undelivered.
+//!
+//! The column `fate` has an event's state. It is `parked` or `halted` while the event waits, and `dead` or `skipped` once it
+//! has been set aside. `unit_hash` identifies the event's queue, which is that of its sink, table and ordering key.
 
 use super::stored::text_of;
 use super::write::unit_hash;
@@ -9,13 +13,17 @@ use crate::primitives::timestamp::Timestamp;
 
 const DOING: &str = "reading `pgoutbox.parked`";
 
-// A polled event has its creation time in place of the commit time, and a restored one has a foreign transaction ID.
+/// Selects the result of [`undelivered_before`]. The arithmetic tests whether `xid` precedes `$3`, modulo 2^32.
+///
+/// Neither the time nor the transaction ID suffices alone: a polled event has its creation time in place of the commit time,
+/// and a restored one has the transaction ID of another server.
 const UNDELIVERED: &str = "\
 SELECT count(*) OVER (), id, reason, fate = 'parked' AND coalesce(class, 'transient') = 'transient' AS is_transient FROM pgoutbox.parked
 WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
 ORDER BY is_transient, commit_lsn, ordinal LIMIT 1";
 
-/// The ID of the first event that the one at `place` waits for, and why it was rejected. `None` if that one is the first.
+/// Returns the ID of the oldest event that the one at `place` waits for, and the reason for its rejection if it has one.
+/// Returns `None` if no event is ahead.
 pub async fn ahead_of(
     session: &SqlSession,
     slot: &str,
@@ -23,7 +31,7 @@ pub async fn ahead_of(
 ) -> Result<Option<(String, Option<String>)>, Failure> {
     let position = place.commit_lsn.to_string();
     let ordinal = i64::from(place.ordinal);
-    // An event also waits for the events of its key that have no route.
+    // The event (`own`) also waits for the events of its key that have no route. They are in a queue without a sink.
     let sql = format!(
         "SELECT head.id, head.reason FROM pgoutbox.parked AS own
          CROSS JOIN LATERAL (SELECT NULL::text AS sink, own.key, own.commit_lsn, own.ordinal) AS unrouted
@@ -37,8 +45,11 @@ pub async fn ahead_of(
     Ok(head.map(|row| (text_of(row.get(0)), row.get::<_, Option<&str>>(1).map(text_of))))
 }
 
-/// How many stored events, other than skipped ones, were committed by `time` or before the transaction `xmax`. Also the ID
-/// of the first, why it was rejected, and whether all of them only wait for an unavailable destination.
+/// Summarizes the stored events, other than skipped ones, that were committed by `time` or before the transaction `xmax`.
+///
+/// Returns `None` if there are none, and otherwise `(count, id, reason, are_all_transient)`. The last says that all of them
+/// only wait for an unavailable destination. `id` and the rejection `reason` are those of the oldest event that has another
+/// problem, or else of the oldest event.
 pub async fn undelivered_before(
     session: &SqlSession,
     slot: &str,
@@ -49,11 +60,11 @@ pub async fn undelivered_before(
         .query_opt(DOING, UNDELIVERED, &[&slot, &time.to_string(), &xmax.cast_signed()])
         .await?;
     Ok(first.map(|row| {
-        (
-            row.get::<_, i64>(0).unsigned_abs(),
-            text_of(row.get(1)),
-            row.get::<_, Option<&str>>(2).map(text_of),
-            row.get(3),
-        )
+        let count = row.get::<_, i64>(0).unsigned_abs();
+        let id = text_of(row.get(1));
+        let reason = row.get::<_, Option<&str>>(2).map(text_of);
+        // Transient failures sort last, so the first row has one only if all do.
+        let are_all_transient = row.get(3);
+        (count, id, reason, are_all_transient)
     }))
 }

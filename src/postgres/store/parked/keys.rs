@@ -1,4 +1,7 @@
-//! Identifies stored events as receipts do, because their rows account for them.
+//! Computes the receipt keys of the events in `pgoutbox.parked`. A receipt key is a digest of an event's ID and creation time.
+//!
+//! A parked event's outbox row counts as processed before the event has a receipt. The audit therefore accepts a stored
+//! event in place of a receipt, and needs to identify both in the same way.
 
 use tokio_postgres::SimpleQueryRow;
 
@@ -14,18 +17,21 @@ use crate::relay::receipt::ReceiptKey;
 
 const DOING: &str = "reading `pgoutbox.parked`";
 
+/// Identifies the outbox row of one event in `pgoutbox.parked`.
 #[derive(Clone, Debug)]
 pub struct StoredIdentity {
     pub table: TableName,
     pub key: ReceiptKey,
+    /// The value of the row's creation time column, or `None` if that is unknown.
     pub created: Option<Timestamp>,
     /// The transaction that last wrote the stored row.
     pub xmin: u32,
-    /// Neither skipped nor dead, so it has no receipt yet.
+    /// Whether the event is still parked, rather than skipped or a dead letter, and so has no receipt yet.
     pub is_waiting: bool,
 }
 
-/// Those of the events that these relays have stored, at `places` or anywhere. `config` names a table's time column.
+/// Returns the identities of the events that the relays with these `slots` have stored at `places`, or of all their events
+/// if that is `None`. `config` looks up a table's configuration, which determines its creation time column.
 pub async fn stored_identities<'a>(
     session: &SqlSession,
     slots: &[String],
@@ -37,6 +43,7 @@ pub async fn stored_identities<'a>(
         None => format!("slot = ANY ({slots})"),
         Some(places) => {
             let (positions, ordinals) = place_arrays(places);
+            // This formats an array literal, such as `'{0/10,0/28}'`.
             let positions = literal(&format!("{{{}}}", positions.join(",")));
             let rows_at_place = rows_at("relay.slot", "place");
             format!(
@@ -47,6 +54,7 @@ pub async fn stored_identities<'a>(
             )
         }
     };
+    // The outbox row is stored as parallel arrays. The JSON has its timestamp columns, as `creation_time` expects them.
     let sql = format!(
         "SELECT table_schema, table_name, id, xmin,
                 to_json(ARRAY(SELECT json_build_array(name, type, column_values[n])
@@ -57,8 +65,9 @@ pub async fn stored_identities<'a>(
         types::TIMESTAMP,
         types::TIMESTAMPTZ,
     );
+
     let mut found = Vec::new();
-    let take = |row: &SimpleQueryRow| {
+    let add_identity = |row: &SimpleQueryRow| {
         let [schema, table, id, xmin] =
             [0, 1, 2, 3].map(|column| text_of(row.get(column).unwrap_or_default()));
         let table = TableName { schema, table };
@@ -69,17 +78,18 @@ pub async fn stored_identities<'a>(
         found.push(StoredIdentity { table, key, created, xmin, is_waiting });
         Ok(())
     };
-    session.each_text(DOING, Limits::INHERITED, &sql, take).await?;
+    session.each_text(DOING, Limits::INHERITED, &sql, add_identity).await?;
     Ok(found)
 }
 
-/// `times` is a JSON array with the name, type and value of each timestamp column.
+/// Picks the event's creation time from `times`, a JSON array with the name, type OID and value of each timestamp column.
 fn creation_time(config: &TableConfig, times: &str) -> Option<Timestamp> {
     let times: Vec<(String, u32, Option<String>)> = serde_json::from_str(times).ok()?;
     let (columns, values): (Vec<_>, Vec<_>) = times
         .into_iter()
         .map(|(name, type_oid, value)| (Column { name: text_of(&name), type_oid }, value))
         .unzip();
-    let value = values.get(receipt_column(config, &columns)?)?.as_ref()?;
+    let column_index = receipt_column(config, &columns)?;
+    let value = values.get(column_index)?.as_ref()?;
     time_micros(value.as_bytes()).map(Timestamp::from_micros)
 }

@@ -1,4 +1,11 @@
-//! What an operator sees of the parked events, and decides about them.
+//! Runs the queries behind `pgoutbox parked`, with which an operator lists, shows, skips and retries stored events.
+//!
+//! The column `fate` has an event's [`ParkedState`]. A `parked` or `halted` event waits in the *queue* of its sink, table and
+//! ordering key, which `unit_hash` identifies. A `dead` or `skipped` one has been set aside. Stored texts are escaped if the
+//! database's encoding cannot represent them.
+//!
+//! Changes go through [`EpochHolder::execute_fenced`]. It binds `$1` and `$2`, and defines the relation `holder`, which has
+//! the relay's slot only while the caller owns the relay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,49 +25,56 @@ use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
 
 const DOING: &str = "reading `pgoutbox.parked`";
 
-/// The columns of a [`ParkedLine`]. Texts stay escaped: so they can be typed.
+/// The select list for a [`ParkedLine`]. Texts stay escaped, so that an operator can type them into a filter.
 const LINE: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
 last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes,
 class IS NOT DISTINCT FROM 'poison' AS is_poison";
 
-/// As `qualified_name` formats it.
+/// An SQL expression for `schema.table`. A logical message has no schema, and yields only its prefix.
 const TABLE: &str = "concat_ws('.', nullif(table_schema, ''), table_name)";
 
-/// A filter as parameters of [`Sought::condition`]: each text as it is and as it is stored.
+/// A [`ParkedFilter`] as query parameters. Each list has the operator's texts both verbatim and escaped, so that either
+/// spelling matches. `None` matches every event.
 struct Sought {
     ids: Option<Vec<String>>,
+    /// An aggregate ID, or the parts of an ordering key joined with `/`.
     key: Option<Vec<String>>,
+    /// A sink, topic, exchange or routing key.
     to: Option<Vec<String>>,
+    /// An error code.
     cause: Option<Vec<String>>,
     table: Option<Vec<String>>,
 }
 
 impl Sought {
-    /// `None` if nothing is meant.
-    fn new(filter: &ParkedFilter, column: TextColumn) -> Option<Self> {
-        let forms = |texts: &[String]| {
-            let plain = texts.iter().filter_map(|text| column.take(text.as_bytes()));
-            let stored = texts.iter().map(|text| column.escape(text.as_bytes()).into_owned());
+    /// Returns `None` if the filter selects nothing, because it has neither a condition nor `all`.
+    fn new(filter: &ParkedFilter, encoding: TextColumn) -> Option<Self> {
+        let spellings = |texts: &[String]| {
+            let plain = texts.iter().filter_map(|text| encoding.take(text.as_bytes()));
+            let stored = texts.iter().map(|text| encoding.escape(text.as_bytes()).into_owned());
             (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
         };
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
-        let has_any = !ids.is_empty() || [key, to, cause, table].iter().any(|it| it.is_some());
-        let [key, to, cause, table] = [key, to, cause, table].map(|text| forms(text.as_slice()));
-        let sought = Self { ids: forms(ids), key, to, cause, table };
-        (*all || has_any).then_some(sought)
+        let has_condition =
+            !ids.is_empty() || [key, to, cause, table].iter().any(|it| it.is_some());
+        let [key, to, cause, table] =
+            [key, to, cause, table].map(|text| spellings(text.as_slice()));
+        let criteria = Self { ids: spellings(ids), key, to, cause, table };
+        (*all || has_condition).then_some(criteria)
     }
 
     fn parameters(&self) -> [&(dyn ToSql + Sync); 5] {
         [&self.ids, &self.key, &self.to, &self.cause, &self.table]
     }
 
-    /// A condition in SQL on a parked event; its parameters begin with `$first`. Destinations read as
-    /// `routing::Destination::name` has them.
-    fn condition(first: usize) -> String {
+    /// Returns the SQL condition on a stored event. It expects [`Self::parameters`] from the number `first_parameter` on.
+    fn condition(first_parameter: usize) -> String {
         let [ids, key, to, cause, table] =
-            [0, 1, 2, 3, 4].map(|offset| format!("${}", first + offset));
+            [0, 1, 2, 3, 4].map(|offset| format!("${}", first_parameter + offset));
+        // A RabbitMQ destination is stored as `exchange X, routing key Y` or `default exchange, routing key Y`, and `to` may
+        // name either part. 14 is the length of `, routing key `.
         format!(
             "({ids}::text[] IS NULL OR id = ANY ({ids}))
              AND ({table}::text[] IS NULL OR table_name = ANY ({table}) OR {TABLE} = ANY ({table}))
@@ -83,34 +97,37 @@ async fn text_column(session: &SqlSession) -> Result<TextColumn, Failure> {
     Ok(TextColumn::of(encoding.get(0)))
 }
 
-/// Events of these fates, oldest first.
+/// Returns up to `limit` events that match `filter`, are in one of the `states` and follow the place `after`, oldest first.
 pub async fn find(
     session: &SqlSession,
     slot: &str,
     filter: &ParkedFilter,
-    fates: &[Fate],
+    states: &[Fate],
     after: Option<Place>,
     limit: usize,
 ) -> Result<Vec<ParkedLine>, Failure> {
-    let Some(sought) = Sought::new(filter, text_column(session).await?) else {
+    let Some(criteria) = Sought::new(filter, text_column(session).await?) else {
         return Ok(Vec::new());
     };
-    let fates: Vec<&str> = fates.iter().map(|fate| fate.name()).collect();
+    let states: Vec<&str> = states.iter().map(|state| state.name()).collect();
     let (position, ordinal) = match after {
         Some(Place { commit_lsn, ordinal }) => (commit_lsn, i64::from(ordinal)),
+        // This precedes every place.
         None => (Lsn::ZERO, -1),
     };
+
     let sql = format!(
         "SELECT {LINE} FROM pgoutbox.parked
          WHERE slot = $1 AND fate = ANY ($2) AND (commit_lsn, ordinal) > ($3::text::pg_lsn, $4::bigint)
            AND {}
          ORDER BY commit_lsn, ordinal, id_hash LIMIT $5",
-        Sought::condition(6)
+        Sought::condition(/* first_parameter */ 6)
     );
     let position = position.to_string();
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-    let ours: [&(dyn ToSql + Sync); 5] = [&slot, &fates, &position, &ordinal, &limit];
-    session.read(DOING, &sql, &[&ours[..], &sought.parameters()].concat()).await
+    let leading_parameters: [&(dyn ToSql + Sync); 5] =
+        [&slot, &states, &position, &ordinal, &limit];
+    session.read(DOING, &sql, &[&leading_parameters[..], &criteria.parameters()].concat()).await
 }
 
 /// Fails if one of the filter's IDs selects events of several tables.
@@ -118,36 +135,41 @@ pub async fn check_unambiguous(
     session: &SqlSession,
     slot: &str,
     filter: &ParkedFilter,
-    fates: &[Fate],
+    states: &[Fate],
 ) -> Result<(), Failure> {
     if filter.ids.is_empty() {
         return Ok(());
     }
-    let Some(sought) = Sought::new(filter, text_column(session).await?) else { return Ok(()) };
-    let fates: Vec<&str> = fates.iter().map(|fate| fate.name()).collect();
+    let Some(criteria) = Sought::new(filter, text_column(session).await?) else { return Ok(()) };
+
+    let states: Vec<&str> = states.iter().map(|state| state.name()).collect();
     let sql = format!(
         "SELECT DISTINCT id, {TABLE} AS table FROM pgoutbox.parked WHERE slot = $1 AND fate = ANY ($2) AND {}",
-        Sought::condition(3)
+        Sought::condition(/* first_parameter */ 3)
     );
-    let ours: [&(dyn ToSql + Sync); 2] = [&slot, &fates];
-    let stored =
-        session.read::<EventName>(DOING, &sql, &[&ours[..], &sought.parameters()].concat()).await?;
+    let leading_parameters: [&(dyn ToSql + Sync); 2] = [&slot, &states];
+    let stored = session
+        .read::<EventName>(DOING, &sql, &[&leading_parameters[..], &criteria.parameters()].concat())
+        .await?;
     let stored =
         stored.iter().map(|it| EventName { id: text_of(&it.id), table: text_of(&it.table) });
-    let mut tables: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+
+    // The events that the relay still holds in memory count too.
+    let mut tables_by_id: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for EventName { id, table } in stored.chain(filter.held.iter().cloned()) {
-        tables.entry(id).or_default().insert(table);
+        tables_by_id.entry(id).or_default().insert(table);
     }
-    let Some((id, tables)) = tables.iter().find(|(_, tables)| tables.len() > 1) else {
+    let Some((id, tables)) = tables_by_id.iter().find(|(_, tables)| tables.len() > 1) else {
         return Ok(());
     };
+
     let option = |table: &String| format!("`{}`", shell::command(["--table", table]));
     let examples: Vec<_> = tables.iter().take(3).map(option).collect();
     Err(Failure::configuration(format!("ID `{id}` matches events of {} tables", tables.len()))
         .fix(format!("select one table, for example with {}", examples.join(" or "))))
 }
 
-/// All events with this id: mostly one.
+/// Returns the stored events with this ID, including their column values. There is usually only one.
 pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<ParkedRow>, Failure> {
     #[derive(Deserialize)]
     struct Shown {
@@ -155,52 +177,58 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
         line: ParkedLine,
         column_names: Vec<String>,
         column_values: Vec<Option<String>>,
+        /// The length of each value that was too large to store, or `None` if all values are stored.
         column_lengths: Option<Vec<Option<u64>>>,
     }
-    let column = text_column(session).await?;
-    let ids =
-        [column.take(id.as_bytes()).map(str::to_owned), Some(column.escape(id.as_bytes()).into())];
+
+    let encoding = text_column(session).await?;
+    let id_spellings = [
+        encoding.take(id.as_bytes()).map(str::to_owned),
+        Some(encoding.escape(id.as_bytes()).into()),
+    ];
     let sql = format!(
         "SELECT {LINE}, column_names, column_values, column_lengths
          FROM pgoutbox.parked WHERE slot = $1 AND id = ANY ($2) ORDER BY commit_lsn, ordinal"
     );
-    let row = |Shown { line, column_names, column_values, column_lengths }| {
+
+    let to_parked_row = |Shown { line, column_names, column_values, column_lengths }| {
         let lengths = column_lengths.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
         let values = column_names.into_iter().zip(column_values).zip(lengths);
         let column = |((name, value), omitted_bytes)| ParkedColumn { name, value, omitted_bytes };
         ParkedRow { line, columns: values.map(column).collect() }
     };
-    let found = session.read(DOING, &sql, &[&slot, &&ids[..]]).await?;
-    Ok(found.into_iter().map(row).collect())
+    let found = session.read(DOING, &sql, &[&slot, &&id_spellings[..]]).await?;
+    Ok(found.into_iter().map(to_parked_row).collect())
 }
 
-/// Gives these events up, whether parked, halted or dead. Their rows stay and say why, when and `by` whom. Gives their
-/// places.
+/// Skips the parked, halted and dead events that match `filter`, and returns their places. Their rows stay, and record
+/// why, when and by whom they were skipped.
 pub async fn skip(
     session: &SqlSession,
     holder: &ParkingHolder,
     filter: &ParkedFilter,
     reason: &str,
-    by: &str,
+    skipped_by: &str,
 ) -> Result<Vec<Place>, Failure> {
-    let Some(sought) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
+    let Some(criteria) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
     check_unambiguous(session, &holder.slot, filter, &[Fate::Parked, Fate::Halted, Fate::Dead])
         .await?;
+
     let sql = format!(
         "UPDATE pgoutbox.parked AS kept
          SET fate = 'skipped', skipped_at = now(), skip_reason = $3, skipped_by = $4
          FROM holder WHERE kept.slot = holder.slot AND fate <> 'skipped' AND {}",
-        Sought::condition(5)
+        Sought::condition(/* first_parameter */ 5)
     );
     let reason = holder.column.readable(reason);
-    let by = holder.column.readable(by);
-    let ours: [&(dyn ToSql + Sync); 2] = [&reason, &by];
-    let parameters = [&ours[..], &sought.parameters()].concat();
+    let skipped_by = holder.column.readable(skipped_by);
+    let leading_parameters: [&(dyn ToSql + Sync); 2] = [&reason, &skipped_by];
+    let parameters = [&leading_parameters[..], &criteria.parameters()].concat();
     holder.change(session, "skipping parked events", &sql, &parameters).await
 }
 
-/// Parks dead and skipped events again, if they are named by their ids. Gives the first place of each unit that has an
-/// event that is meant.
+/// Prepares a retry of the events that match `filter`, and returns the first place of each queue that has one.
+/// Dead and skipped events are parked again, but only if the filter names their IDs.
 pub async fn revive(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -210,11 +238,13 @@ pub async fn revive(
     struct First {
         place: Place,
     }
-    let Some(sought) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
-    if sought.ids.is_some() {
-        let fates = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
-        check_unambiguous(session, &holder.slot, filter, &fates).await?;
-        // The relay knows them by their places, which are not always theirs alone.
+
+    let Some(criteria) = Sought::new(filter, holder.column) else { return Ok(Vec::new()) };
+    if criteria.ids.is_some() {
+        let states = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
+        check_unambiguous(session, &holder.slot, filter, &states).await?;
+        // The relay identifies waiting events by their places, but after a configuration change two events can share one.
+        // So an event is not requeued while another waits at its place.
         let sql = format!(
             "UPDATE pgoutbox.parked AS kept
              SET fate = 'parked', skipped_at = NULL, skip_reason = NULL, skipped_by = NULL
@@ -224,17 +254,19 @@ pub async fn revive(
                    SELECT FROM pgoutbox.parked AS other
                    WHERE other.slot = kept.slot AND other.commit_lsn = kept.commit_lsn
                      AND other.ordinal = kept.ordinal AND other.fate IN ('parked', 'halted'))",
-            Sought::condition(3)
+            Sought::condition(/* first_parameter */ 3)
         );
         holder
             .change(
                 session,
                 "requeuing skipped or dead-lettered events",
                 &sql,
-                &sought.parameters(),
+                &criteria.parameters(),
             )
             .await?;
     }
+
+    // Each place is converted to an array of two numbers, so that `min` can find the first of each queue.
     let sql = format!(
         "SELECT concat('0/0'::pg_lsn + place[1]::numeric, ':', place[2]) AS place
          FROM (SELECT min(ARRAY[(commit_lsn - '0/0'::pg_lsn)::bigint, ordinal]) AS place
@@ -243,10 +275,10 @@ pub async fn revive(
                GROUP BY unit_hash, sink, table_schema, table_name, key
                HAVING bool_or({})) AS unit
          ORDER BY unit.place",
-        Sought::condition(2)
+        Sought::condition(/* first_parameter */ 2)
     );
-    let ours: [&(dyn ToSql + Sync); 1] = [&holder.slot];
-    let parameters = [&ours[..], &sought.parameters()].concat();
-    let units = session.read::<First>(DOING, &sql, &parameters).await?;
-    Ok(units.into_iter().map(|unit| unit.place).collect())
+    let leading_parameters: [&(dyn ToSql + Sync); 1] = [&holder.slot];
+    let parameters = [&leading_parameters[..], &criteria.parameters()].concat();
+    let heads = session.read::<First>(DOING, &sql, &parameters).await?;
+    Ok(heads.into_iter().map(|head| head.place).collect())
 }
