@@ -1,18 +1,20 @@
-//! Identifies the process that holds a lease.
+//! Names this process as the holder of a polling lease, and recognizes the name of one that has exited on this machine.
+//! A restarted relay can then take the lease at once, instead of waiting for it to expire.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
 use crate::primitives::host;
 
-/// Separates what people read from what identifies the process.
+/// Separates the human-readable part of [`ThisProcess::name`] from the part that identifies the process uniquely.
 pub(super) const NUMBERS: &str = ", process ";
 
 #[derive(Clone, Debug)]
 pub(super) struct ThisProcess {
-    /// `pid 7 on web-1, process BOOT/NAMESPACE/7/STARTED`.
+    /// The name under which it holds a lease: `pid 7 on web-1, process <boot ID>/<PID namespace>/7/<start time>`.
     pub(super) name: String,
-    /// The boot ID and the PID namespace. `None` if either is hidden: the namespace alone is the same on all hosts.
+    /// The prefix `<boot ID>/<PID namespace>/`, within which PIDs can be compared. It is `None` if either part is unreadable,
+    /// because the namespace alone can be the same on different hosts.
     system: Option<String>,
 }
 
@@ -23,40 +25,48 @@ impl ThisProcess {
     }
 
     fn with_boot_id(boot_id: Option<&str>) -> Self {
-        let (pid, namespace) = (std::process::id(), std::fs::read_link("/proc/self/ns/pid").ok());
-        let system = boot_id.zip(namespace).map(|(boot, it)| format!("{boot}/{}/", it.display()));
+        let pid = std::process::id();
+        let namespace = std::fs::read_link("/proc/self/ns/pid").ok();
+        let pid_scope = boot_id
+            .zip(namespace)
+            .map(|(boot, namespace)| format!("{boot}/{}/", namespace.display()));
         let name = format!(
             "pid {pid} on {}{NUMBERS}{}{pid}/{}",
             host::name(),
-            system.as_deref().unwrap_or("unknown/"),
+            pid_scope.as_deref().unwrap_or("unknown/"),
             start_time(pid).unwrap_or_default()
         );
-        Self { name, system }
+        Self { name, system: pid_scope }
     }
 
-    /// Whether `other` was a process of this system and has certainly ended.
+    /// Whether the process with the name `other` ran in the same PID scope as this one, and has certainly exited.
     pub(super) fn knows_ended(&self, other: &str) -> bool {
-        let process = || {
-            let numbers = other.split_once(NUMBERS)?.1.strip_prefix(self.system.as_ref()?)?;
-            let (pid, started) = numbers.split_once('/')?;
+        let parse_local_process = || {
+            let (_, identity) = other.split_once(NUMBERS)?;
+            let pid_and_start = identity.strip_prefix(self.system.as_ref()?)?;
+            let (pid, started) = pid_and_start.split_once('/')?;
             Some((pid.parse::<u32>().ok()?, started))
         };
-        process().is_some_and(|(pid, started)| match start_time(pid) {
-            Some(now) => now != started,
-            // `hidepid` hides other users' processes.
+        let Some((pid, recorded_start)) = parse_local_process() else { return false };
+
+        match start_time(pid) {
+            // Another start time means that the PID was reused, or that the process is a zombie.
+            Some(current_start) => current_start != recorded_start,
+            // The mount option `hidepid` hides other users' processes in `/proc`, so only `ESRCH` from `kill(pid, 0)` is proof.
             None => {
                 Pid::from_raw(pid.cast_signed()).map(test_kill_process) == Some(Err(Errno::SRCH))
             }
-        })
+        }
     }
 }
 
-/// In clock ticks since boot; empty for a zombie, and `None` if the process is not visible.
+/// Returns when the process started, in clock ticks since boot. It is empty for a zombie, and `None` if it is not visible.
 fn start_time(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The program's name may contain anything; single fields follow it.
+    // The program's name is in parentheses and may contain anything, so the fields are counted from its end.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
     let is_zombie = fields.next()? == "Z";
+    // The state was field 3 in proc(5), and 18 fields lie between it and `starttime`.
     Some(if is_zombie { "" } else { fields.nth(18)? }.to_owned())
 }
 
@@ -64,7 +74,7 @@ fn start_time(pid: u32) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// The holder's name for an earlier process with the PID of `me`.
+    /// Returns the name of an earlier process that had the PID of `me`, and started at tick 1.
     fn predecessor(me: &ThisProcess) -> String {
         format!("{}/1", me.name.rsplit_once('/').unwrap().0)
     }

@@ -1,4 +1,8 @@
-//! What the relay reads.
+//! Reads `pgoutbox.parked`: a summary when a session starts, and pages of events when the relay retries them.
+//!
+//! The parked events of one sink, table and ordering key form a *queue*. The SQL calls it a `unit`, and `unit_hash`
+//! identifies it. The column `fate` has an event's state. A `parked` event waits in its queue, and a `dead` or `skipped` one
+//! has been set aside. A `halted` one is stored only for operators to see, and unlike the others is not settled.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -22,13 +26,13 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedTotals, ParkedUnit};
 
 const DOING: &str = "reading `pgoutbox.parked`";
-/// Shapes that are compared with the next event's.
+/// How many of the most recently cached shapes are searched for one that an event can share.
 const KNOWN_SHAPES: usize = 32;
 
-/// Selects the first event of each unit, and the number of its events. An event without a key has a `unit_hash` of its own.
+/// Selects the first event of each queue, and the number of its events. An event without a key has a queue of its own.
 fn units_query() -> String {
     let rows_at_first_place = rows_at("$1", "unit");
-    // The smallest array is that of the first place.
+    // Each place is converted to an array of two numbers, so that `min` can find the first of each queue.
     format!(
         "SELECT first.sink, first.table_schema, first.table_name, first.key, first.commit_lsn, first.ordinal,
                 first.destination, first.id, first.code, first.reason, first.fix, first.class, first.attempts,
@@ -44,6 +48,7 @@ fn units_query() -> String {
     )
 }
 
+/// The first event of a queue, with its texts still escaped.
 #[derive(Deserialize)]
 struct UnitRow {
     sink: Option<String>,
@@ -54,15 +59,17 @@ struct UnitRow {
     ordinal: u32,
     destination: String,
     id: String,
+    /// The history of the event's failed deliveries.
     #[serde(flatten)]
     refusal: StoredRefusal,
+    /// The number of events in the queue.
     events: u64,
 }
 
-/// All units, oldest first.
+/// Returns a summary of each of the relay's queues, oldest first.
 pub async fn units(session: &SqlSession, slot: &str) -> Result<Vec<ParkedUnit>, Failure> {
     let found = session.read::<UnitRow>(DOING, &units_query(), &[&slot]).await?;
-    let unit = |row: UnitRow| ParkedUnit {
+    let summarize = |row: UnitRow| ParkedUnit {
         sink: row.sink.as_deref().map(text_of),
         schema: text_of(&row.table_schema),
         table: text_of(&row.table_name),
@@ -73,11 +80,11 @@ pub async fn units(session: &SqlSession, slot: &str) -> Result<Vec<ParkedUnit>, 
         id: text_of(&row.id),
         events: row.events,
     };
-    Ok(found.into_iter().map(unit).collect())
+    Ok(found.into_iter().map(summarize).collect())
 }
 
-/// The events that are settled, though the slot may bring them again: those of this commit or a later one, with their
-/// ids, since an ordinal may be another event's after a change of the configuration.
+/// Returns the place and ID of each settled event that is stored at or after `commit_lsn`, so that the relay recognizes it
+/// if the slot sends it again. The ID is needed because a place may be another event's after a configuration change.
 pub async fn kept_since(
     session: &SqlSession,
     slot: &str,
@@ -91,34 +98,37 @@ pub async fn kept_since(
     }
     let sql = "SELECT commit_lsn, ordinal, id FROM pgoutbox.parked
                WHERE slot = $1 AND commit_lsn >= $2::text::pg_lsn AND fate <> 'halted'";
-    let kept = session.read::<Kept>(DOING, sql, &[&slot, &commit_lsn.to_string()]).await?;
-    let place = |Kept { commit_lsn, ordinal, id }| (Place { commit_lsn, ordinal }, text_of(&id));
-    Ok(kept.into_iter().map(place).collect())
+    let rows = session.read::<Kept>(DOING, sql, &[&slot, &commit_lsn.to_string()]).await?;
+    let place_and_id =
+        |Kept { commit_lsn, ordinal, id }| (Place { commit_lsn, ordinal }, text_of(&id));
+    Ok(rows.into_iter().map(place_and_id).collect())
 }
 
-/// An event that is kept and does not hold the position, whether or not it will be sent.
+/// A stored event that is settled: it is parked, a dead letter or skipped.
 #[derive(Clone, Debug, Deserialize)]
 pub struct KeptEvent {
     pub table_schema: String,
     pub table_name: String,
     pub id: String,
+    /// Whether the event is a dead letter or skipped, so that the relay does not retry it.
     pub is_given_up: bool,
 }
 
-/// All of them.
+/// Returns all settled events that the relay has stored.
 pub async fn kept(session: &SqlSession, slot: &str) -> Result<Vec<KeptEvent>, Failure> {
     let sql = "SELECT table_schema, table_name, id, fate <> 'parked' AS is_given_up
                FROM pgoutbox.parked WHERE slot = $1 AND fate <> 'halted'";
     let found = session.read::<KeptEvent>(DOING, sql, &[&slot]).await?;
-    let readable = |it: KeptEvent| KeptEvent {
-        table_schema: text_of(&it.table_schema),
-        table_name: text_of(&it.table_name),
-        id: text_of(&it.id),
-        ..it
+    let unescape = |event: KeptEvent| KeptEvent {
+        table_schema: text_of(&event.table_schema),
+        table_name: text_of(&event.table_name),
+        id: text_of(&event.id),
+        ..event
     };
-    Ok(found.into_iter().map(readable).collect())
+    Ok(found.into_iter().map(unescape).collect())
 }
 
+/// Returns the number and size of the relay's parked events and dead letters.
 pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Failure> {
     let sql = "SELECT count(*) AS events, coalesce(sum(size), 0)::bigint AS bytes
                FROM pgoutbox.parked WHERE slot = $1 AND fate IN ('parked', 'dead')";
@@ -126,32 +136,36 @@ pub async fn totals(session: &SqlSession, slot: &str) -> Result<ParkedTotals, Fa
     Ok(found.into_iter().next().unwrap_or_default())
 }
 
-/// The first `rows` events of each unit, from one of `firsts` on, in the order of `firsts`, up to `bytes` in all, but at
-/// least one event. A unit without a page did not fit any more: ask again.
+/// Loads one page of events from each queue, starting at its place in `page_starts`.
 ///
-/// Columns get the roles that today's configuration gives them. If their table is no longer configured, they have none.
+/// Queues are read in that order until the events total `max_bytes`, but at least one event is loaded. A queue that did not
+/// fit gets no page, and must be requested again. One that no longer exists gets an empty page.
+///
+/// Columns get their roles from the current configuration. If their table is no longer configured, they have none.
 pub async fn load(
     session: &SqlSession,
     slot: &str,
     source: &PostgresConfig,
-    firsts: &[Place],
-    rows: usize,
-    bytes: usize,
+    page_starts: &[Place],
+    max_events_per_page: usize,
+    max_bytes: usize,
 ) -> Result<Vec<ParkedPage>, Failure> {
-    let (positions, ordinals) = place_arrays(firsts);
-    let limit = |number| i64::try_from(number).unwrap_or(i64::MAX);
-    // One more than is wanted says where the unit goes on.
-    let rows = limit(rows).saturating_add(1);
-    let bytes = limit(bytes);
-    let parameters: [&(dyn ToSql + Sync); 5] = [&slot, &positions, &ordinals, &rows, &bytes];
+    let (positions, ordinals) = place_arrays(page_starts);
+    let to_bigint = |number| i64::try_from(number).unwrap_or(i64::MAX);
+    // The query looks at one extra event, to find where the queue's next page starts.
+    let row_limit = to_bigint(max_events_per_page).saturating_add(1);
+    let byte_limit = to_bigint(max_bytes);
+    let parameters: [&(dyn ToSql + Sync); 5] =
+        [&slot, &positions, &ordinals, &row_limit, &byte_limit];
     let found = session.query_in_index_order(DOING, &pages_query(), &parameters).await?;
+
     let mut pages: Vec<ParkedPage> = Vec::new();
-    let mut shapes = Vec::new();
+    let mut shape_cache = Vec::new();
     for row in &found {
         let LoadedRow { stored, page_index, next } =
             LoadedRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
-        let Some(first) = firsts.get(page_index).copied() else { continue };
-        let mut event = event(source, &stored, &mut shapes);
+        let Some(first) = page_starts.get(page_index).copied() else { continue };
+        let mut event = event(source, &stored, &mut shape_cache);
         fetch_omitted(session, source, &stored, &mut event).await?;
         match pages.last_mut().filter(|page| page.first == first) {
             Some(page) => {
@@ -161,26 +175,28 @@ pub async fn load(
             None => pages.push(ParkedPage { first, events: vec![event], next }),
         }
     }
+
     if source.needs_declarations {
         declare(session, source, &mut pages).await?;
     }
-    Ok(with_gone(firsts, pages))
+    Ok(with_gone(page_starts, pages))
 }
 
-/// Gives the events their tables' column declarations, so that converters encode them like live events.
+/// Adds the catalog's column declarations to the events, so that Kafka Connect's encodings treat them like live events.
 async fn declare(
     session: &SqlSession,
     source: &PostgresConfig,
     pages: &mut [ParkedPage],
 ) -> Result<(), Failure> {
-    let mut known: Vec<(Arc<Shape>, Arc<Shape>)> = Vec::new();
+    // Each pair is a stored shape and the same shape with declarations.
+    let mut cache: Vec<(Arc<Shape>, Arc<Shape>)> = Vec::new();
     let events: Vec<_> = pages.iter_mut().flat_map(|page| &mut page.events).collect();
     for ParkedEvent { event, .. } in events {
-        event.shape = match known.iter().find(|(stored, _)| Arc::ptr_eq(stored, &event.shape)) {
+        event.shape = match cache.iter().find(|(stored, _)| Arc::ptr_eq(stored, &event.shape)) {
             Some((_, declared)) => Arc::clone(declared),
             None => {
                 let declared = Catalog::declare(session, source, &event.shape).await?;
-                known.push((Arc::clone(&event.shape), Arc::clone(&declared)));
+                cache.push((Arc::clone(&event.shape), Arc::clone(&declared)));
                 declared
             }
         };
@@ -189,6 +205,9 @@ async fn declare(
 }
 
 /// Selects a [`LoadedRow`] for each event to load. It finds the events without their values, and then reads those that fit.
+///
+/// `wanted` has the start of each page, `first` the event there, and `unit` up to `$4` events of its queue. `total` is the
+/// running sum of their sizes. `$5` limits it, except for the very first event, whose `total` is its own size.
 ///
 /// `unit_hash` is bounded from both sides instead of compared for equality, so that it stays part of the order. Only the index
 /// `parked_unit` has that order. The primary key would pass over the events of all other keys.
@@ -231,7 +250,7 @@ struct LoadedRow<'a> {
     stored: StoredEvent<'a>,
     /// Which of the requested pages the event belongs to.
     page_index: usize,
-    /// The following event of its unit, whether or not that was loaded too.
+    /// The next event in its queue, whether or not that was loaded too.
     next: Option<Place>,
 }
 
@@ -252,12 +271,13 @@ impl<'a> LoadedRow<'a> {
     }
 }
 
-/// Adds empty pages for units that are not in the table any more. Others may be missing at the end, for lack of room.
-fn with_gone(firsts: &[Place], mut pages: Vec<ParkedPage>) -> Vec<ParkedPage> {
+/// Adds an empty page for each queue that no longer exists. Those after the last loaded page get none, because they may
+/// merely have exceeded the byte limit.
+fn with_gone(page_starts: &[Place], mut pages: Vec<ParkedPage>) -> Vec<ParkedPage> {
     let last = pages.last().map(|page| page.first);
-    let before_last = firsts.iter().take_while(|first| Some(**first) != last);
-    let is_there = |first: &Place| pages.iter().any(|page| page.first == *first);
-    let gone: Vec<Place> = before_last.filter(|first| !is_there(first)).copied().collect();
+    let before_last = page_starts.iter().take_while(|first| Some(**first) != last);
+    let has_page = |first: &Place| pages.iter().any(|page| page.first == *first);
+    let gone: Vec<Place> = before_last.filter(|first| !has_page(first)).copied().collect();
     pages.extend(gone.into_iter().map(|first| ParkedPage {
         first,
         events: Vec::new(),
@@ -273,13 +293,16 @@ pub(super) async fn fetch_omitted(
     stored: &StoredEvent<'_>,
     ParkedEvent { event, id, .. }: &mut ParkedEvent,
 ) -> Result<(), Failure> {
+    // A column has a stored length only if its value was omitted.
     if let Some(lengths) = &stored.column_lengths {
-        let omitted = || lengths.iter().zip(&event.shape.columns).filter(|(it, _)| it.is_some());
+        let omitted =
+            || lengths.iter().zip(&event.shape.columns).filter(|(length, _)| length.is_some());
         let names: Vec<_> = omitted().map(|(_, column)| &*column.name).collect();
-        let left = source.limits.max_event_size.saturating_sub(event.tuple.size());
+        let remaining_bytes = source.limits.max_event_size.saturating_sub(event.tuple.size());
         let length = omitted().filter_map(|(length, _)| *length).map(u64::from).sum::<u64>();
-        if usize::try_from(length).is_ok_and(|length| length <= left)
-            && let Some(values) = own_row::values(session, event, id, &names, left).await?
+        if usize::try_from(length).is_ok_and(|length| length <= remaining_bytes)
+            && let Some(values) =
+                own_row::values(session, event, id, &names, remaining_bytes).await?
         {
             event.tuple = tuple(stored, &values);
         }
@@ -287,11 +310,11 @@ pub(super) async fn fetch_omitted(
     Ok(())
 }
 
-/// Decodes a row, without its oversized values.
+/// Decodes a stored event, without its oversized values. Events with the same columns share a shape from `shape_cache`.
 pub(super) fn event(
     source: &PostgresConfig,
     stored: &StoredEvent<'_>,
-    shapes: &mut Vec<Arc<Shape>>,
+    shape_cache: &mut Vec<Arc<Shape>>,
 ) -> ParkedEvent {
     ParkedEvent {
         place: stored.place(),
@@ -300,7 +323,10 @@ pub(super) fn event(
             commit_lsn: stored.commit_lsn,
             commit_time_micros: stored.committed_at.as_micros(),
         },
-        event: OutboxEvent { shape: shape(source, stored, shapes), tuple: tuple(stored, &[]) },
+        event: OutboxEvent {
+            shape: shape(source, stored, shape_cache),
+            tuple: tuple(stored, /* fetched_values */ &[]),
+        },
         id: text_of(&stored.id),
         sink: stored.sink.as_deref().map(text_of),
         destination: text_of(&stored.destination),
@@ -310,35 +336,39 @@ pub(super) fn event(
     }
 }
 
-/// The row; `large` are the values that are not in the table, in order, if they could be read.
-fn tuple(stored: &StoredEvent<'_>, large: &[Vec<u8>]) -> Tuple {
+/// Builds the event's row. `fetched_values` has the omitted values in column order, or is empty if they were not read from
+/// the outbox row.
+fn tuple(stored: &StoredEvent<'_>, fetched_values: &[Vec<u8>]) -> Tuple {
     let values: Vec<_> = (0..stored.column_values.len()).map(|index| stored.value(index)).collect();
     let lengths = stored.column_lengths.iter().flatten().chain(std::iter::repeat(&None));
-    let mut large = large.iter();
+    let mut fetched_values = fetched_values.iter();
     Tuple::from_values(values.iter().zip(lengths).map(|(value, length)| match (value, length) {
         (Some(value), _) => Value::Text(value),
         (None, None) => Value::Null,
         (None, Some(length)) => {
-            large.next().map_or(Value::Omitted(*length), |value| Value::Text(value))
+            fetched_values.next().map_or(Value::Omitted(*length), |value| Value::Text(value))
         }
     }))
 }
 
-/// The form of the event's row with today's roles; rows that are alike share one.
+/// Returns the shape of the stored event, with the roles of the current configuration.
 fn shape(
     source: &PostgresConfig,
     stored: &StoredEvent<'_>,
-    shapes: &mut Vec<Arc<Shape>>,
+    shape_cache: &mut Vec<Arc<Shape>>,
 ) -> Arc<Shape> {
-    if let Some(known) = shapes.iter().rev().take(KNOWN_SHAPES).find(|it| stored.has_shape(it)) {
+    if let Some(known) = shape_cache.iter().rev().take(KNOWN_SHAPES).find(|it| stored.has_shape(it))
+    {
         return Arc::clone(known);
     }
+
     let schema = text_of(&stored.table_schema);
     let table = text_of(&stored.table_name);
     let columns = stored.columns();
     let shape = Arc::new(match source.table(&schema, &table) {
         Some(config) => Shape::of(&config, columns),
         None => {
+            // The table is no longer configured, so none of the five roles has a column.
             let roles = [const { RoleSource::Missing }; 5];
             Shape {
                 schema,
@@ -351,6 +381,6 @@ fn shape(
             }
         }
     });
-    shapes.push(Arc::clone(&shape));
+    shape_cache.push(Arc::clone(&shape));
     shape
 }

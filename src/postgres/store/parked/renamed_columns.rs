@@ -1,4 +1,4 @@
-//! Finds the current names of a stored event's columns.
+//! Finds the current names of a parked event's columns, so that it can still be routed after a column was renamed.
 //!
 //! Events are stored without attribute numbers, which the replication stream does not carry. A renamed column is recognized
 //! by its type and its position between columns that kept their names. If that is ambiguous, it keeps its stored name.
@@ -15,7 +15,8 @@ use crate::primitives::failure::Failure;
 /// The type of a dropped column in `pg_attribute`.
 const DROPPED: u32 = 0;
 
-// Events have the base type of a domain.
+/// Selects the name and type OID of each column of the table `$1.$2`, including dropped ones. The recursion resolves a
+/// domain to its base type, because that is the type that events have.
 const ATTRIBUTES: &str = "\
 SELECT attname::text, (
     WITH RECURSIVE base (id, depth) AS (
@@ -27,7 +28,7 @@ JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name AND attnum > 0
 ORDER BY attnum";
 
-/// Caches the columns of tables, including dropped ones.
+/// Caches the columns of each table, including dropped ones, by schema and table name.
 #[derive(Default)]
 pub(super) struct ColumnCache(HashMap<(String, String), Vec<Column>>);
 
@@ -37,58 +38,74 @@ impl ColumnCache {
         &mut self,
         session: &SqlSession,
         stored: &mut StoredEvent<'_>,
-        text: TextColumn,
+        encoding: TextColumn,
     ) -> Result<bool, Failure> {
-        if stored.table_schema.is_empty() {
+        let is_logical_message = stored.table_schema.is_empty();
+        if is_logical_message {
             return Ok(false);
         }
-        let current =
-            match self.0.entry((text_of(&stored.table_schema), text_of(&stored.table_name))) {
-                Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => {
-                    let (schema, table) = entry.key();
-                    let doing = format!("reading the columns of `{schema}.{table}`");
-                    let rows = session.query(&doing, ATTRIBUTES, &[schema, table]).await?;
-                    entry.insert(
-                        rows.iter()
-                            .map(|row| Column { name: row.get(0), type_oid: row.get(1) })
-                            .collect(),
-                    )
-                }
-            };
+
+        let table_name = (text_of(&stored.table_schema), text_of(&stored.table_name));
+        let current = match self.0.entry(table_name) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let (schema, table) = entry.key();
+                let context = format!("reading the columns of `{schema}.{table}`");
+                let rows = session.query(&context, ATTRIBUTES, &[schema, table]).await?;
+                entry.insert(
+                    rows.iter()
+                        .map(|row| Column { name: row.get(0), type_oid: row.get(1) })
+                        .collect(),
+                )
+            }
+        };
+
         let columns = stored.columns();
         let renames = renames(&columns, current);
         for (column, name) in columns.iter().zip(&mut stored.column_names) {
             if let Some((_, new)) = renames.iter().find(|(old, _)| *old == column.name) {
-                *name = text.escape(new.as_bytes()).into_owned().into();
+                *name = encoding.escape(new.as_bytes()).into_owned().into();
             }
         }
         Ok(!renames.is_empty())
     }
 }
 
-/// The old and new name of each renamed column.
+/// Returns the old and the new name of each renamed column.
 fn renames<'a>(stored: &'a [Column], current: &'a [Column]) -> Vec<(&'a str, &'a str)> {
-    let is_in = |all: &[Column], column: &Column| all.iter().any(|it| it.name == column.name);
-    let kept = stored.iter().filter(|it| is_in(current, it)).map(|it| &it.name);
-    if !kept.eq(current.iter().filter(|it| is_in(stored, it)).map(|it| &it.name)) {
+    let has_name =
+        |columns: &[Column], column: &Column| columns.iter().any(|other| other.name == column.name);
+    let unchanged_in_stored = stored.iter().filter(|it| has_name(current, it)).map(|it| &it.name);
+    let unchanged_in_current = current.iter().filter(|it| has_name(stored, it)).map(|it| &it.name);
+    if !unchanged_in_stored.eq(unchanged_in_current) {
         // The columns were reordered, so positions prove nothing.
         return Vec::new();
     }
-    let gaps = stored.rsplit(|it| is_in(current, it)).zip(current.rsplit(|it| is_in(stored, it)));
+
+    // The unchanged columns split both lists into corresponding runs of other columns. The table's last run comes first.
+    let old_runs = stored.rsplit(|column| has_name(current, column));
+    let new_runs = current.rsplit(|column| has_name(stored, column));
     let mut found = Vec::new();
-    for (from_end, (old, new)) in gaps.enumerate() {
-        for (index, column) in old.iter().enumerate() {
-            let has_type = |it: &&Column| it.type_oid == column.type_oid;
-            let renamed = if old.len() == new.len() {
-                new.get(index).filter(has_type)
-            } else if [old, new].iter().all(|gap| gap.iter().filter(has_type).count() == 1) {
+    for (index_from_end, (old_run, new_run)) in old_runs.zip(new_runs).enumerate() {
+        let is_last_run = index_from_end == 0;
+        for (index, column) in old_run.iter().enumerate() {
+            let has_same_type = |other: &&Column| other.type_oid == column.type_oid;
+            let is_type_unique = |run: &[Column]| run.iter().filter(has_same_type).count() == 1;
+            // Runs of equal length are matched by position, and others by type.
+            let renamed = if old_run.len() == new_run.len() {
+                new_run.get(index).filter(has_same_type)
+            } else if is_type_unique(old_run) && is_type_unique(new_run) {
                 // At the end of the table, a column that follows a dropped one may have been added since.
-                new.iter().take_while(|it| from_end > 0 || it.type_oid != DROPPED).find(has_type)
+                new_run
+                    .iter()
+                    .take_while(|other| !is_last_run || other.type_oid != DROPPED)
+                    .find(has_same_type)
             } else {
                 None
             };
-            found.extend(renamed.map(|it| (&*column.name, &*it.name)));
+            if let Some(renamed) = renamed {
+                found.push((&*column.name, &*renamed.name));
+            }
         }
     }
     found
@@ -98,7 +115,7 @@ fn renames<'a>(stored: &'a [Column], current: &'a [Column]) -> Vec<(&'a str, &'a
 mod tests {
     use super::*;
 
-    /// Each word is a one-letter name and a type.
+    /// Parses columns from words such as `a1`: a one-letter name and a type OID. `.0` is a dropped column.
     fn columns(words: &str) -> Vec<Column> {
         let column = |(name, oid): (&str, &str)| Column {
             name: name.to_owned(),
@@ -111,13 +128,19 @@ mod tests {
     fn only_unambiguous_renames_are_followed() {
         let stored = columns("a1 b1 c2");
         for (current, expected) in [
+            // An added column is not a rename.
             ("a1 b1 c2 x2", &[][..]),
+            // Renames are found by position, and by type beside an added or a dropped column.
             ("x1 y1 c2", &[("a", "x"), ("b", "y")]),
             ("a1 b1 x2 y3", &[("c", "x")]),
             ("a1 .0 x1 c2", &[("b", "x")]),
+            // `c` may have been dropped, and `x` added.
             ("a1 b1 .0 x2", &[]),
+            // Either `x` or `y` could be `b`.
             ("a1 x1 y1 c2", &[]),
+            // The type differs.
             ("a1 b1 x3", &[]),
+            // The columns were reordered.
             ("b1 a1 x2", &[]),
         ] {
             assert_eq!(renames(&stored, &columns(current)), expected, "{current}");

@@ -1,4 +1,9 @@
-//! Updates stored events after a change of the configuration, or a rename of their table or its columns.
+//! Updates the events in `pgoutbox.parked` after a change of the configuration, or a rename of their table or its columns.
+//! Otherwise a live event could overtake a parked one that is still stored under its old sink or ordering key.
+//!
+//! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update recomputes it.
+//! Updates go through [`EpochHolder::execute_fenced`]. It binds the slot to `$1` and the epoch to `$2`, and defines the
+//! relation `holder`, which has a row only while the caller owns the relay.
 
 use std::collections::BTreeSet;
 
@@ -22,12 +27,15 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{Assignment, Fate, ParkedEvent, Rerouter, qualified_name};
 
 const DOING: &str = "rerouting parked events";
-/// The limits of a page. Its last event may exceed the size.
 const PAGE_EVENTS: usize = 1000;
+/// A page ends with the event that reaches or exceeds this total size.
 const PAGE_BYTES: usize = 4 << 20;
 
 /// A row's primary key within its slot: `commit_lsn`, `ordinal` and `id_hash`.
 type Cursor = (Lsn, i64, i64);
+
+/// The cursor that precedes every row.
+const START_CURSOR: Cursor = (Lsn::ZERO, -1, 0);
 
 struct PageRow<'a> {
     id_hash: i64,
@@ -51,43 +59,47 @@ pub async fn reroute(
     config: &Config<PostgresConfig>,
 ) -> Result<(), Failure> {
     let mut rerouter = Rerouter::new(&config.generic());
-    let mut catalog = ColumnCache::default();
-    let mut cursor = (Lsn::ZERO, -1, 0);
-    let mut events = 0;
-    let mut unmapped = BTreeSet::new();
+    let mut column_cache = ColumnCache::default();
+    let mut cursor = START_CURSOR;
+    let mut changed_count = 0;
+    let mut unmapped_tables = BTreeSet::new();
     loop {
         let rows = page(session, &holder.slot, cursor).await?;
         if rows.is_empty() {
             break;
         }
-        let mut shapes = Vec::new();
+
+        let mut shape_cache = Vec::new();
         let mut changes = Vec::new();
         for row in &rows {
             let mut row =
                 PageRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
             cursor = (row.stored.commit_lsn, row.stored.ordinal.into(), row.id_hash);
-            let is_renamed = catalog.rename(session, &mut row.stored, holder.column).await?;
-            let mut event = read::event(&config.source, &row.stored, &mut shapes);
+
+            let is_renamed = column_cache.rename(session, &mut row.stored, holder.column).await?;
+            let mut event = read::event(&config.source, &row.stored, &mut shape_cache);
             let mut assignment = rerouter.assign(&event);
             // The route or the key may depend on an oversized value.
             if row.stored.is_partial() && (assignment.sink.is_none() || assignment.key.is_none()) {
                 read::fetch_omitted(session, &config.source, &row.stored, &mut event).await?;
                 assignment = rerouter.assign(&event);
             }
+
             if is_renamed || assignment != Assignment::of(&event) {
                 changes.push(change(&row, &assignment, holder.column));
             }
-            unmapped.extend(unmapped_table(&event));
+            unmapped_tables.extend(unmapped_table(&event));
         }
         if !changes.is_empty() {
-            events += changes.len();
+            changed_count += changes.len();
             update(session, holder, changes).await?;
         }
     }
-    if events > 0 {
-        info!(events, "rerouted parked events");
+
+    if changed_count > 0 {
+        info!(events = changed_count, "rerouted parked events");
     }
-    for table in unmapped {
+    for table in unmapped_tables {
         warn!(
             table,
             fix = "restore the table's entry in `source.postgres.tables` and its column names, or skip the events",
@@ -108,11 +120,11 @@ pub async fn rename_tables(
     if renames.is_empty() {
         return Ok(());
     }
-    let text = |name: &str| holder.column.escape(name.as_bytes()).into_owned();
+    let escape = |name: &str| holder.column.escape(name.as_bytes()).into_owned();
     let rename = |(old, new): &(TableName, TableName)| {
         json!({
-            "old_schema": text(&old.schema), "old_name": text(&old.table),
-            "table_schema": text(&new.schema), "table_name": text(&new.table),
+            "old_schema": escape(&old.schema), "old_name": escape(&old.table),
+            "table_schema": escape(&new.schema), "table_name": escape(&new.table),
         })
     };
     let renames = renames.iter().map(rename).collect::<Value>().to_string();
@@ -131,6 +143,7 @@ pub async fn rename_tables(
         .map(drop)
 }
 
+/// Reads the next page of the relay's stored events in primary key order, with the columns of a [`PageRow`].
 async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Row>, Failure> {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let sql = format!(
@@ -148,20 +161,24 @@ async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Row
     session.query_in_index_order(DOING, &sql, &parameters).await
 }
 
-/// One record for [`update`].
-fn change(PageRow { id_hash, stored }: &PageRow<'_>, to: &Assignment, column: TextColumn) -> Value {
-    let key: Option<Vec<_>> = to.key.as_ref().map(|parts| {
-        parts.iter().map(|part| part.as_ref().map(|part| column.escape(part))).collect()
+/// Builds the JSON record with which [`write_changes`] stores a row's new sink, destination, key and column names.
+fn change(
+    PageRow { id_hash, stored }: &PageRow<'_>,
+    assignment: &Assignment,
+    encoding: TextColumn,
+) -> Value {
+    let key: Option<Vec<_>> = assignment.key.as_ref().map(|parts| {
+        parts.iter().map(|part| part.as_ref().map(|part| encoding.escape(part))).collect()
     });
     json!({
         "commit_lsn": stored.commit_lsn, "ordinal": stored.ordinal, "id_hash": id_hash,
-        "sink": to.sink.as_ref().map(|sink| column.escape(sink.as_bytes())),
-        "destination": column.escape(to.destination.as_bytes()),
+        "sink": assignment.sink.as_ref().map(|sink| encoding.escape(sink.as_bytes())),
+        "destination": encoding.escape(assignment.destination.as_bytes()),
         "key": key, "column_names": stored.column_names,
     })
 }
 
-/// Writes the records that [`change`] has built.
+/// Writes the records that [`change_record`] has built. Fails if one of their rows no longer exists.
 async fn update(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -181,7 +198,8 @@ async fn update(
     );
     let expected = changes.len();
     let changes = Value::from(changes).to_string();
-    if holder.change(session, DOING, &sql, &[&changes]).await?.len() < expected {
+    let changed_places = holder.change(session, DOING, &sql, &[&changes]).await?;
+    if changed_places.len() < expected {
         return Err(Failure::transient(format!(
             "{DOING}: `pgoutbox.parked` was modified concurrently"
         )));
@@ -189,11 +207,12 @@ async fn update(
     Ok(())
 }
 
-/// The table of a waiting event whose stored columns lack a required role.
+/// Returns the table of a parked event if the configuration maps none of its stored columns to the ID or to the payload.
 fn unmapped_table(event: &ParkedEvent) -> Option<String> {
     let shape = &event.event.shape;
     let lacks_role =
         [Role::Id, Role::Payload].iter().any(|it| *shape.role(*it) == RoleSource::Missing);
-    (lacks_role && event.fate == Fate::Parked && !shape.schema.is_empty())
+    let is_logical_message = shape.schema.is_empty();
+    (lacks_role && event.fate == Fate::Parked && !is_logical_message)
         .then(|| qualified_name(&shape.schema, &shape.table))
 }

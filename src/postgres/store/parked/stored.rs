@@ -1,4 +1,8 @@
-//! One event as a row of the table.
+//! Converts between a parked event and its row in `pgoutbox.parked`.
+//!
+//! The event's outbox row is stored as parallel arrays of column names, types and values. An oversized value is *omitted*: only
+//! its length is stored, and the value is read from the outbox row when it is needed. Bytes that the database's encoding
+//! cannot represent are escaped, so that the event can be restored exactly.
 
 mod decode;
 
@@ -16,9 +20,9 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{Fate, ParkedEvent, Refusal};
 
-/// A larger value stays in its own table: as part of one JSON, the server could not read it.
+/// A larger value is omitted, because the server could not parse it as part of the JSON in which events are written.
 const LARGEST: usize = 64 << 20;
-/// What a row takes besides its values, about.
+/// The approximate size of a stored row without its values and key.
 const OVERHEAD: usize = 256;
 
 /// The columns that [`StoredEvent`] has, with their types.
@@ -51,23 +55,30 @@ pub(super) const COLUMNS: [(&str, &str); 26] = [
     ("size", "bigint"),
 ];
 
-/// A waiting dead letter has its original rejection in `class`, as JSON after a space. That needs no new column, and an earlier
-/// release reads it as `fixable`.
+/// An SQL condition for the dead letters that still wait for their dead-letter destination.
+///
+/// Such an event has its original rejection appended to the column `class`, as JSON after a space. That needs no new
+/// column, and an earlier release reads the unknown class as `fixable`.
 pub(super) const IS_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
 
-/// Those of [`StoredRefusal`].
+/// The columns that [`StoredRefusal`] has.
 pub(super) const REFUSAL: [&str; 7] =
     ["code", "reason", "fix", "class", "attempts", "first_tried_at", "last_tried_at"];
 
-/// The row, without what only the server computes. It is written as JSON, and read as JSON or [column by column](decode).
+/// A row of `pgoutbox.parked`, without the columns that the server computes. It is written as JSON, and read as JSON or
+/// [column by column](decode). Its texts are escaped, except as `is_escaped` says.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoredEvent<'a> {
     pub(super) commit_lsn: Lsn,
+    /// The event's number within its transaction.
     pub(super) ordinal: u32,
     pub(super) id: Cow<'a, str>,
+    /// Whether the event is parked, halted, a dead letter or skipped.
     pub(super) fate: Fate,
+    /// This is `None` if the event has no route.
     pub(super) sink: Option<Cow<'a, str>>,
     pub(super) destination: Cow<'a, str>,
+    /// The parts of the ordering key, any of which can be NULL, or `None` if the event has no key.
     pub(super) key: Option<Vec<Option<Cow<'a, str>>>>,
     aggregate_id: Option<Cow<'a, str>>,
     event_type: Option<Cow<'a, str>>,
@@ -79,18 +90,24 @@ pub(super) struct StoredEvent<'a> {
     pub(super) table_name: Cow<'a, str>,
     pub(super) column_names: Vec<Cow<'a, str>>,
     pub(super) column_types: Vec<u32>,
+    /// A value is `None` if it is NULL or omitted.
     pub(super) column_values: Vec<Option<Cow<'a, str>>>,
-    /// Of values that are not in the row.
+    /// For each column, the length in bytes of its value if that is omitted. It is `None` if no value is omitted.
     pub(super) column_lengths: Option<Vec<Option<u32>>>,
+    /// Whether `column_values` are escaped. All of them are if the database cannot store one of them verbatim.
     pub(super) is_escaped: bool,
+    /// The approximate size of the stored row in bytes.
     size: usize,
 }
 
+/// The history of an event's failed deliveries. It is empty for an event that only waits behind another.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StoredRefusal {
+    /// The error code of the latest failure.
     code: Option<String>,
     reason: Option<String>,
     fix: Option<String>,
+    /// The name of the [`FailureClass`], possibly with the suffix that [`IS_PENDING_DEAD_LETTER`] describes.
     class: Option<String>,
     attempts: u32,
     first_tried_at: Option<Timestamp>,
@@ -98,54 +115,61 @@ pub(super) struct StoredRefusal {
 }
 
 impl<'a> StoredEvent<'a> {
-    pub(super) fn new(parked: &'a ParkedEvent, column: TextColumn) -> Self {
+    pub(super) fn new(parked: &'a ParkedEvent, encoding: TextColumn) -> Self {
         let ParkedEvent { place, transaction, event, .. } = parked;
         let shape = &event.shape;
-        let role = |role| event.text(role).map(|text| column.escape(text));
+        let role_text = |role| event.text(role).map(|text| encoding.escape(text));
         let key = parked.key.as_ref().map(|parts| {
-            parts.iter().map(|part| part.as_ref().map(|part| column.escape(part))).collect()
+            parts.iter().map(|part| part.as_ref().map(|part| encoding.escape(part))).collect()
         });
-        let kept = |value| match value {
+
+        let storable_bytes = |value| match value {
             Value::Text(text) if text.len() <= LARGEST => Some(text),
             _ => None,
         };
-        let is_escaped = event.tuple.values().filter_map(kept).any(|it| column.take(it).is_none());
-        let text = |text| match column.take(text) {
+        let is_escaped =
+            event.tuple.values().filter_map(storable_bytes).any(|it| encoding.take(it).is_none());
+        let encode_value = |text| match encoding.take(text) {
             Some(text) if !is_escaped => Cow::Borrowed(text),
-            _ => column.escape(text),
+            _ => encoding.escape(text),
         };
-        let lengths: Vec<_> = event.tuple.values().map(length).collect();
-        let values = event.tuple.values().filter_map(kept).map(<[u8]>::len);
-        let parts = parked.key.iter().flatten().flatten().map(Bytes::len);
+        let omitted_lengths: Vec<_> = event.tuple.values().map(length).collect();
+        let value_sizes = event.tuple.values().filter_map(storable_bytes).map(<[u8]>::len);
+        let key_sizes = parked.key.iter().flatten().flatten().map(Bytes::len);
+
         Self {
             commit_lsn: place.commit_lsn,
             ordinal: place.ordinal,
-            id: column.escape(parked.id.as_bytes()),
+            id: encoding.escape(parked.id.as_bytes()),
             fate: parked.fate,
-            sink: parked.sink.as_ref().map(|sink| column.escape(sink.as_bytes())),
-            destination: column.escape(parked.destination.as_bytes()),
+            sink: parked.sink.as_ref().map(|sink| encoding.escape(sink.as_bytes())),
+            destination: encoding.escape(parked.destination.as_bytes()),
             key,
-            aggregate_id: role(Role::AggregateId),
-            event_type: role(Role::EventType),
-            refusal: StoredRefusal::new(parked.refusal.as_ref(), column),
+            aggregate_id: role_text(Role::AggregateId),
+            event_type: role_text(Role::EventType),
+            refusal: StoredRefusal::new(parked.refusal.as_ref(), encoding),
             committed_at: Timestamp::from_micros(transaction.commit_time_micros),
             xid: transaction.xid,
-            table_schema: column.escape(shape.schema.as_bytes()),
-            table_name: column.escape(shape.table.as_bytes()),
+            table_schema: encoding.escape(shape.schema.as_bytes()),
+            table_name: encoding.escape(shape.table.as_bytes()),
             column_names: shape
                 .columns
                 .iter()
-                .map(|it| column.escape(it.name.as_bytes()))
+                .map(|it| encoding.escape(it.name.as_bytes()))
                 .collect(),
             column_types: shape.columns.iter().map(|it| it.type_oid).collect(),
-            column_values: event.tuple.values().map(|value| kept(value).map(text)).collect(),
-            column_lengths: lengths.iter().any(Option::is_some).then_some(lengths),
+            column_values: event
+                .tuple
+                .values()
+                .map(|value| storable_bytes(value).map(encode_value))
+                .collect(),
+            column_lengths: omitted_lengths.iter().any(Option::is_some).then_some(omitted_lengths),
             is_escaped,
-            size: OVERHEAD + values.chain(parts).sum::<usize>(),
+            size: OVERHEAD + value_sizes.chain(key_sizes).sum::<usize>(),
         }
     }
 
-    /// Whether a value has to be read from the event's own row.
+    /// Whether a value has to be read from the event's outbox row.
     pub(super) fn is_partial(&self) -> bool {
         self.column_lengths.is_some()
     }
@@ -169,7 +193,7 @@ impl<'a> StoredEvent<'a> {
         Place { commit_lsn: self.commit_lsn, ordinal: self.ordinal }
     }
 
-    /// A value as it was, if it is here.
+    /// Returns the unescaped value of a column, or `None` if it is NULL or omitted.
     pub(super) fn value(&self, index: usize) -> Option<Cow<'_, [u8]>> {
         let text = self.column_values.get(index)?.as_ref()?;
         Some(match self.is_escaped {
@@ -179,7 +203,7 @@ impl<'a> StoredEvent<'a> {
     }
 }
 
-/// The length of a value that is not kept here.
+/// Returns the length of a value that is too large to store, and `None` for any other.
 fn length(value: Value<'_>) -> Option<u32> {
     match value {
         Value::Omitted(length) => Some(length),
@@ -188,17 +212,18 @@ fn length(value: Value<'_>) -> Option<u32> {
     }
 }
 
-/// The parts of a key as they were.
+/// Restores the original bytes of [`StoredEvent::key`].
 pub(super) fn key_of(parts: Option<&[Option<Cow<'_, str>>]>) -> Option<Vec<Option<Bytes>>> {
     let part = |part: &Cow<'_, str>| Bytes::from(unescape(part));
     parts.map(|parts| parts.iter().map(|it| it.as_ref().map(part)).collect())
 }
 
-/// A text that was escaped.
+/// Restores a stored text. Invalid UTF-8 becomes replacement characters.
 pub(super) fn text_of(text: &str) -> String {
     unescaped_text(text).into_owned()
 }
 
+/// Like [`unescape_string`], but borrows a text that has no escapes.
 fn unescaped_text(text: &str) -> Cow<'_, str> {
     if !text.contains('\\') {
         return Cow::Borrowed(text);
@@ -210,35 +235,40 @@ impl StoredRefusal {
     /// Drops the fix if `destination` contains a backtick. Version 0.1 stored fixes with the destination unescaped,
     /// so part of it could be shown as a command. The next delivery attempt supplies a new fix.
     pub(super) fn without_ambiguous_fix(self, destination: &str) -> Self {
-        Self { fix: self.fix.filter(|_| !destination.contains('`')), ..self }
+        if destination.contains('`') { Self { fix: None, ..self } } else { self }
     }
 
-    pub(super) fn new(refusal: Option<&Refusal>, column: TextColumn) -> Self {
-        let Some(Refusal { failure, attempts, first_at, last_at, letter }) = refusal else {
+    pub(super) fn new(refusal: Option<&Refusal>, encoding: TextColumn) -> Self {
+        let Some(Refusal { failure, attempts, first_at, last_at, letter: dead_letter }) = refusal
+        else {
             return Self::default();
         };
         let code = failure.peer_code();
         let text = failure.to_string();
-        // A failure's text ends with its code.
+        // A failure's text ends with its code, which has a column of its own here.
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
-        let letter =
-            letter.as_ref().map(|it| format!(" {}", column.readable(&json!(it).to_string())));
+        let dead_letter_suffix = dead_letter
+            .as_ref()
+            .map(|pending| format!(" {}", encoding.readable(&json!(pending).to_string())));
         Self {
-            code: code.map(|code| column.readable(code)),
-            reason: Some(column.readable(reason)),
-            fix: failure.known_fix().map(|fix| column.readable(fix)),
-            class: Some(class_name(failure.class()).to_owned() + &letter.unwrap_or_default()),
+            code: code.map(|code| encoding.readable(code)),
+            reason: Some(encoding.readable(reason)),
+            fix: failure.known_fix().map(|fix| encoding.readable(fix)),
+            class: Some(
+                class_name(failure.class()).to_owned() + &dead_letter_suffix.unwrap_or_default(),
+            ),
             attempts: *attempts,
             first_tried_at: Some(*first_at),
             last_tried_at: Some(*last_at),
         }
     }
 
+    /// Restores the history, or returns `None` if no failure is stored.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let Self { code, reason, fix, class, attempts, .. } = self;
         let class = class.as_deref()?;
-        let (class, letter) = class.split_once(' ').unwrap_or((class, "null"));
+        let (class, dead_letter_json) = class.split_once(' ').unwrap_or((class, "null"));
         let mut failure = Failure::new(class_of(class), reason.as_ref()?);
         if let Some(code) = code {
             failure = failure.code(code);
@@ -246,6 +276,7 @@ impl StoredRefusal {
         if let Some(fix) = fix {
             failure = failure.fix(fix);
         }
+
         let first_at = self.first_tried_at?;
         let last_at = self.last_tried_at?;
         Some(Refusal {
@@ -253,7 +284,7 @@ impl StoredRefusal {
             attempts: *attempts,
             first_at,
             last_at,
-            letter: serde_json::from_str(letter).unwrap_or_default(),
+            letter: serde_json::from_str(dead_letter_json).unwrap_or_default(),
         })
     }
 }
@@ -262,7 +293,7 @@ fn class_name(class: Class) -> &'static str {
     CLASSES.iter().find(|(it, _)| *it == class).map_or("fixable", |(_, name)| name)
 }
 
-/// An operator must see what is not known.
+/// Parses a stored class. An unknown name counts as fixable, which brings the failure to an operator's attention.
 fn class_of(name: &str) -> Class {
     CLASSES.iter().find(|(_, it)| *it == name).map_or(Class::Fixable, |(class, _)| *class)
 }

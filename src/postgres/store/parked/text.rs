@@ -1,39 +1,42 @@
-//! Bytes as texts that the database can hold, and back.
+//! Escapes arbitrary bytes for the text columns of `pgoutbox.parked`, and restores them.
 //!
-//! A logical message may hold any bytes, a value of a `SQL_ASCII` database too, and a text takes neither a NUL nor what its
-//! encoding lacks. Such bytes are written as `decode(…, 'escape')` reads them.
+//! A logical message, or a value in a `SQL_ASCII` database, may contain any bytes. A text column accepts neither NUL nor a
+//! character that the database's encoding lacks. Such a byte is stored as a backslash and three octal digits, and a backslash
+//! is doubled. That is the format which PostgreSQL's `decode(…, 'escape')` reads.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// What the texts of a database can hold.
+/// The characters, other than NUL, that a database's text columns are certain to accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TextColumn {
     Unicode,
-    /// All encodings but UTF-8 lack some characters.
+    /// Only ASCII is safe, because every encoding but UTF-8 lacks some characters.
     Ascii,
 }
 
 impl TextColumn {
     pub(super) fn of(server_encoding: &str) -> Self {
-        // `SQL_ASCII` takes any bytes, and the client's UTF-8 is checked all the same.
+        // `SQL_ASCII` stores any bytes, but the server still checks that the client sends valid UTF-8.
         match server_encoding {
             "UTF8" | "SQL_ASCII" => Self::Unicode,
             _ => Self::Ascii,
         }
     }
 
-    /// `bytes` as they are, if the column takes them.
+    /// Returns `bytes` as text if the database can store them without escaping.
     pub(super) fn take(self, bytes: &[u8]) -> Option<&str> {
         let text = str::from_utf8(bytes).ok()?;
         (!bytes.contains(&0) && (self == Self::Unicode || text.is_ascii())).then_some(text)
     }
 
-    /// Never the same text for different bytes.
+    /// Escapes `bytes` so that the database can store them, and [`unescape`] restores them exactly.
     pub(super) fn escape(self, bytes: &[u8]) -> Cow<'_, str> {
         if let Some(text) = self.take(bytes).filter(|text| !text.contains('\\')) {
             return Cow::Borrowed(text);
         }
+
+        // The extra capacity leaves room for a few escapes.
         let mut escaped = String::with_capacity(bytes.len() + 16);
         for chunk in bytes.utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -50,10 +53,10 @@ impl TextColumn {
         Cow::Owned(escaped)
     }
 
-    /// For people only: what the column does not take becomes a question mark.
+    /// Replaces each character that the database cannot store with `?`. This loses information, so it is only for messages.
     pub(super) fn readable(self, text: &str) -> String {
-        let taken = |c: char| c != '\0' && (self == Self::Unicode || c.is_ascii());
-        text.chars().map(|c| if taken(c) { c } else { '?' }).collect()
+        let is_supported = |c: char| c != '\0' && (self == Self::Unicode || c.is_ascii());
+        text.chars().map(|c| if is_supported(c) { c } else { '?' }).collect()
     }
 }
 
@@ -64,13 +67,14 @@ fn push_octal(escaped: &mut String, bytes: &[u8]) {
     }
 }
 
-/// What was escaped.
+/// Restores the bytes that [`TextEncoding::escape`] was given.
 pub(super) fn unescape(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&first, tail)) = rest.split_first() {
         let (byte, tail) = match (first, tail) {
             (b'\\', [b'\\', tail @ ..]) => (b'\\', tail),
+            // Three octal digits, from `\000` to `\377`, encode one byte.
             (b'\\', [a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', tail @ ..]) => {
                 ((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'), tail)
             }
@@ -90,10 +94,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_escaped_comes_back(bytes: Vec<u8>) {
-            for column in [TextColumn::Unicode, TextColumn::Ascii] {
-                let escaped = column.escape(&bytes);
-                prop_assert!(column.take(escaped.as_bytes()).is_some());
+        fn escaped_bytes_are_storable_and_round_trip(bytes: Vec<u8>) {
+            for encoding in [TextColumn::Unicode, TextColumn::Ascii] {
+                let escaped = encoding.escape(&bytes);
+                prop_assert!(encoding.take(escaped.as_bytes()).is_some());
                 prop_assert_eq!(unescape(&escaped), &*bytes);
             }
         }

@@ -1,4 +1,17 @@
-//! What the relay writes.
+//! Inserts, updates and removes the relay's events in `pgoutbox.parked`, for the store's worker.
+//!
+//! The column `fate` has an event's state:
+//!
+//! | State | Meaning |
+//! |---|---|
+//! | `parked` | It waits in the *queue* of its sink, table and ordering key, which the column `unit_hash` identifies |
+//! | `halted` | It waits unsettled in the relay's memory, and the row is only a copy for operators |
+//! | `dead`, `skipped` | It was set aside as a dead letter or by an operator |
+//!
+//! A [`Refusal`] is the history of an event's failed deliveries.
+//!
+//! Every statement goes through [`EpochHolder::execute_fenced`]. It binds the slot to `$1` and the epoch to `$2`, and defines
+//! the relation `holder`, which has a row only while the caller owns the relay. The changed row has the alias `kept`.
 
 use std::collections::HashSet;
 
@@ -12,18 +25,18 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{Fate, ParkedEvent, Refusal};
 
-/// What came of [`park`].
+/// The result of [`park`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ParkedWrite {
-    /// The end of the WAL after the write's commit: from here on the position may pass the events.
+    /// The end of the WAL after the write's commit. The events may be confirmed once this position is durable.
     pub position: Lsn,
-    /// Events that could not be kept: a value was too large to be read, and its row is gone; or another event, of an
-    /// earlier configuration, has the place. They must stay where they are.
+    /// The events that could not be stored, and so remain unsettled. Either a value is too large to store and its outbox row
+    /// is gone, or an event that was parked under an earlier configuration occupies the place.
     pub missing: Vec<Place>,
 }
 
-/// Keeps these events. One that is there stays as it is, but takes the newer refusal; it can become dead, and never
-/// comes back to life here. A halted copy also takes the new fate and queue.
+/// Stores `events`. One that is already stored keeps its row, which is updated with the newer refusal. A `parked` event can
+/// become `dead` or `skipped` here, but never the reverse. A `halted` one takes whatever state and queue it is given.
 pub async fn park(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -32,17 +45,19 @@ pub async fn park(
     let mut stored = Vec::with_capacity(events.len());
     for event in events {
         let row = StoredEvent::new(event, holder.column);
-        // What is not sent from here needs no value.
-        let is_whole = event.fate != Fate::Parked || !row.is_partial();
-        if is_whole || own_row::exists(session, &event.event, &event.id).await? {
+        // An oversized value is not stored, so a retry must read it from the outbox row. Only `parked` events are retried from here.
+        let needs_outbox_row = event.fate == Fate::Parked && row.is_partial();
+        if !needs_outbox_row || own_row::exists(session, &event.event, &event.id).await? {
             stored.push(row);
         }
     }
-    let doing = "writing to `pgoutbox.parked`";
+
+    let context = "writing to `pgoutbox.parked`";
     let rows =
-        serde_json::to_string(&stored).map_err(|error| Failure::definite(doing).cause(error))?;
+        serde_json::to_string(&stored).map_err(|error| Failure::definite(context).cause(error))?;
     drop(stored);
-    let written = holder.change(session, doing, &insert(), &[&rows]).await?;
+    let written = holder.change(session, context, &insert(), &[&rows]).await?;
+
     let written: HashSet<Place> = written.into_iter().collect();
     let places = events.iter().map(|event| event.place);
     Ok(ParkedWrite {
@@ -51,28 +66,30 @@ pub async fn park(
     })
 }
 
-/// Takes the rows as one JSON array: values of any number, which no array of PostgreSQL's can have in each row.
+/// Returns the upsert for [`park`]. `$3` has the rows as one JSON array, because they differ in their number of values,
+/// which a two-dimensional PostgreSQL array does not allow.
 ///
-/// The same place can be another event's after a change of the configuration. One of them has to wait for the other then,
-/// since the relay knows them by their places.
+/// After a configuration change, two events can have the same place. The relay identifies waiting events by their places,
+/// so the second is not inserted while the first still waits.
 fn insert() -> String {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let given = COLUMNS.map(|(name, _)| format!("given.{name}")).join(", ");
-    let typed = COLUMNS.map(|(name, kind)| format!("{name} {kind}")).join(", ");
-    let refusal = REFUSAL.map(|name| {
+    let column_definitions = COLUMNS.map(|(name, kind)| format!("{name} {kind}")).join(", ");
+    let refusal_assignments = REFUSAL.map(|name| {
         format!(
             "{name} = CASE WHEN excluded.reason IS NULL THEN kept.{name} ELSE excluded.{name} END"
         )
     });
-    let queue = ["sink", "destination", "key", "unit_hash"].map(|name| {
+    let queue_assignments = ["sink", "destination", "key", "unit_hash"].map(|name| {
         format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
     });
     let hash = unit_hash("given", "given");
     let rows_at_place = rows_at("$1", "given");
+
     format!(
         "INSERT INTO pgoutbox.parked AS kept (slot, {names}, id_hash, unit_hash)
          SELECT holder.slot, {given}, hashtextextended(given.id, 0), {hash}
-         FROM holder CROSS JOIN json_to_recordset($3::text::json) AS given ({typed})
+         FROM holder CROSS JOIN json_to_recordset($3::text::json) AS given ({column_definitions})
          WHERE NOT EXISTS (
              SELECT FROM {rows_at_place} AS other
              WHERE other.id <> given.id AND other.fate IN ('parked', 'halted'))
@@ -83,12 +100,13 @@ fn insert() -> String {
                  ELSE kept.fate
              END,
              {}, {}",
-        queue.join(", "),
-        refusal.join(", ")
+        queue_assignments.join(", "),
+        refusal_assignments.join(", ")
     )
 }
 
-/// The SQL expression for `unit_hash`. The relation `route` has the sink, key and place, and `table` has the table's name.
+/// Returns the SQL expression for `unit_hash`. `route` names the relation that has the sink, key and place, and `table` the
+/// one that has the table's name. An event without a key hashes its place, and so has a queue of its own.
 pub(super) fn unit_hash(route: &str, table: &str) -> String {
     format!(
         "hashtextextended(
@@ -98,7 +116,7 @@ pub(super) fn unit_hash(route: &str, table: &str) -> String {
     )
 }
 
-/// The condition that the row `kept` is a waiting event of the slot `$1` at one of the places in `$3` and `$4`.
+/// Returns the condition that the row `kept` is a waiting event at one of the places in `$3` (LSNs) and `$4` (ordinals).
 fn is_at_places() -> String {
     let rows_at_place = rows_at("$1", "place");
     format!(
@@ -109,7 +127,7 @@ fn is_at_places() -> String {
     )
 }
 
-/// Forgets events that were delivered. Gives the end of the WAL after the commit.
+/// Deletes events that were delivered, and returns the barrier of that write.
 pub async fn remove(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -117,12 +135,12 @@ pub async fn remove(
 ) -> Result<Lsn, Failure> {
     let (positions, ordinals) = place_arrays(places);
     let sql = format!("DELETE FROM pgoutbox.parked AS kept USING holder WHERE {}", is_at_places());
-    let doing = "removing from `pgoutbox.parked`";
-    holder.change(session, doing, &sql, &[&positions, &ordinals]).await?;
+    let context = "removing from `pgoutbox.parked`";
+    holder.change(session, context, &sql, &[&positions, &ordinals]).await?;
     holder.barrier(session).await
 }
 
-/// Notes that a parked event was refused again.
+/// Records that a parked event was rejected again. Its state does not change.
 pub async fn refuse(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -132,45 +150,50 @@ pub async fn refuse(
     note(session, holder, place, refusal, "fate = kept.fate").await
 }
 
-/// Notes that a parked event was refused for good: it stays, and its key goes on without it.
+/// Turns a permanently rejected event into a dead letter. It stays stored, and its key continues without it.
+///
+/// If it has yet to reach a dead-letter destination, it stays `parked` for that destination, in a queue of its own.
 pub async fn bury(
     session: &SqlSession,
     holder: &ParkingHolder,
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
-    let change = match &refusal.letter {
+    let assignments = match &refusal.letter {
         None => "fate = 'dead'".to_owned(),
-        Some(letter) => format!(
+        Some(dead_letter) => format!(
             "key = NULL, destination = {}, unit_hash = (
                  SELECT {} FROM (SELECT kept.sink, NULL::text[] AS key, kept.commit_lsn, kept.ordinal) AS alone)",
-            literal(&holder.column.escape(letter.destination.as_bytes())),
+            literal(&holder.column.escape(dead_letter.destination.as_bytes())),
             unit_hash("alone", "kept")
         ),
     };
-    note(session, holder, place, refusal, &change).await
+    note(session, holder, place, refusal, &assignments).await
 }
 
+/// Stores `refusal` for the waiting event at `place`. `assignments` is a further part of the `SET` clause.
 async fn note(
     session: &SqlSession,
     holder: &ParkingHolder,
     place: Place,
     refusal: &Refusal,
-    change: &str,
+    assignments: &str,
 ) -> Result<(), Failure> {
-    let doing = "updating `pgoutbox.parked`";
+    let context = "updating `pgoutbox.parked`";
     let (positions, ordinals) = place_arrays(&[place]);
     let refusal = serde_json::to_string(&StoredRefusal::new(Some(refusal), holder.column))
-        .map_err(|error| Failure::definite(doing).cause(error))?;
+        .map_err(|error| Failure::definite(context).cause(error))?;
+
     let names = REFUSAL.join(", ");
-    let typed = COLUMNS.into_iter().filter(|(name, _)| REFUSAL.contains(name));
-    let typed: Vec<_> = typed.map(|(name, kind)| format!("{name} {kind}")).collect();
+    let column_definitions = COLUMNS.into_iter().filter(|(name, _)| REFUSAL.contains(name));
+    let column_definitions: Vec<_> =
+        column_definitions.map(|(name, kind)| format!("{name} {kind}")).collect();
     let sql = format!(
-        "UPDATE pgoutbox.parked AS kept SET {change}, ({names}) = (
+        "UPDATE pgoutbox.parked AS kept SET {assignments}, ({names}) = (
              SELECT {names} FROM json_to_record($5::text::json) AS given ({}))
          FROM holder WHERE {}",
-        typed.join(", "),
+        column_definitions.join(", "),
         is_at_places()
     );
-    holder.change(session, doing, &sql, &[&positions, &ordinals, &refusal]).await.map(drop)
+    holder.change(session, context, &sql, &[&positions, &ordinals, &refusal]).await.map(drop)
 }

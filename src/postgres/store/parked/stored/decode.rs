@@ -24,6 +24,7 @@ pub enum StoredRowError {
     Column(#[from] tokio_postgres::Error),
     #[error("a stored number is out of range")]
     Number(#[from] TryFromIntError),
+    /// The column `fate`, which says whether the event is parked, halted, dead or skipped, has another value.
     #[error(transparent)]
     Fate(#[from] VariantError),
 }
@@ -49,7 +50,7 @@ impl<'a> ColumnReader<'a> {
 }
 
 impl<'a> StoredEvent<'a> {
-    /// The reader's next columns must be [`COLUMNS`](super::COLUMNS).
+    /// Decodes a row of `pgoutbox.parked`. The reader's next columns must be [`COLUMNS`](super::COLUMNS), in that order.
     pub fn decode(columns: &mut ColumnReader<'a>) -> Result<Self, StoredRowError> {
         Ok(Self {
             commit_lsn: Lsn::new(columns.read::<PgLsn>("commit_lsn")?.into()),
@@ -79,6 +80,7 @@ impl<'a> StoredEvent<'a> {
     }
 }
 
+/// Decodes the columns that describe the event's failed deliveries.
 fn decode_refusal(columns: &mut ColumnReader<'_>) -> Result<StoredRefusal, StoredRowError> {
     Ok(StoredRefusal {
         code: columns.read("code")?,
