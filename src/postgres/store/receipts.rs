@@ -1,6 +1,10 @@
-//! Reads and writes `pgoutbox.receipts`, `pgoutbox.unaccounted` and `pgoutbox.audit` (docs/audit.md).
+//! Reads and writes the tables behind receipts and their audit (docs/audit.md).
 //!
-//! Their rows belong to a relay's configured slot name, which all its shards share.
+//! - `pgoutbox.receipts` has the outcome of each event, packed into batches. Its *source* is the table that it came from.
+//! - `pgoutbox.unaccounted` lists the *unaccounted* rows: processed outbox rows for which the audit found no receipt.
+//! - `pgoutbox.audit` records how far the audit has come.
+//!
+//! Their rows are keyed by the relay's configured slot name, so all shards of a set share them.
 
 pub mod schema;
 mod write;

@@ -1,7 +1,7 @@
-//! Receipts that this process has discarded, until the stored state exempts their rows.
+//! Remembers which receipts this process could not store, until the stored state exempts their rows from the audit.
 //!
-//! The writer adds them before the relay may confirm their events, and the state's owner includes them in its next write. So
-//! stored progress never passes such an event without its exemption.
+//! The receipt writer adds them here before the relay may confirm their events, and the next write of the relay's state turns
+//! them into exemptions. So stored progress never passes such an event without its exemption.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,27 +13,34 @@ use crate::postgres::store::state::{CreatedRange, Exemption, Horizon, ReceiptLos
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::receipt::ReceiptBatch;
 
-/// Shared by the sessions of a process.
+/// A shared handle to the exemptions that have yet to be stored. It outlives sessions, so that a failed one loses none.
 #[derive(Clone, Debug, Default)]
 pub struct DiscardedReceipts(Arc<Mutex<PendingExemptions>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingExemptions {
+    /// For each table, the period in which receipts were discarded, and the oldest and newest creation time of their rows.
+    /// The range is `None` if a creation time is unknown.
     tables: BTreeMap<TableName, (ReceiptLoss, Option<CreatedRange>)>,
-    /// Counts the additions.
+    /// Counts the calls of [`DiscardedReceipts::add`], so that a clone can be recognized as outdated.
     generation: u64,
 }
 
 impl DiscardedReceipts {
+    /// Records that `batches` were discarded during the period `loss`.
     pub fn add(&self, loss: ReceiptLoss, batches: &[ReceiptBatch]) {
         let mut pending = self.0.lock();
         pending.generation += 1;
-        // Logical messages have no rows.
+        // An empty schema stands for logical messages, which have no rows to exempt.
         for batch in batches.iter().filter(|it| !it.schema.is_empty()) {
             let name = TableName { schema: batch.schema.clone(), table: batch.table.clone() };
-            let (known, created) = pending.tables.entry(name).or_insert((loss, batch.created));
-            known.until = loss.until;
-            *created = created.zip(batch.created).map(|(a, b)| (a.0.min(b.0), a.1.max(b.1)));
+            let (known_loss, created) = pending.tables.entry(name).or_insert((loss, batch.created));
+            known_loss.until = loss.until;
+            *created = created.zip(batch.created).map(
+                |((oldest, newest), (batch_oldest, batch_newest))| {
+                    (oldest.min(batch_oldest), newest.max(batch_newest))
+                },
+            );
         }
     }
 
@@ -45,7 +52,8 @@ impl DiscardedReceipts {
         self.0.lock().clone()
     }
 
-    /// `stored` is part of the stored state now. If more were added meanwhile, the next write repeats it.
+    /// Clears the pending exemptions after `stored`, a result of [`Self::pending`], has been written. If more were added
+    /// meanwhile, all of them stay, and the next write repeats them.
     pub fn remove(&self, stored: &PendingExemptions) {
         let mut pending = self.0.lock();
         if pending.generation == stored.generation {
@@ -55,12 +63,15 @@ impl DiscardedReceipts {
 }
 
 impl PendingExemptions {
-    /// Whether [`PendingExemptions::apply`] has anything to do.
+    /// Whether [`Self::apply`] has anything to do: an exemption is pending, or one in `state` has no upper bound yet.
     pub fn affects(&self, state: &State) -> bool {
         !self.tables.is_empty() || state.exemptions().any(|it| it.before.is_none())
     }
 
-    /// Completes `next`, which is about to replace the state `stored`. `now` must have been read after `self`.
+    /// Adds the exemptions to `next`, which is about to replace the state `stored`. Each covers the rows after the table's
+    /// stored progress and before `now`. Earlier exemptions without an upper bound end at `now` too.
+    ///
+    /// `now` must have been read after `self` was cloned, so that it follows every event whose receipt was discarded.
     pub fn apply(&self, stored: &State, next: &mut State, now: Horizon) {
         if sabotage::active(Fault::OmitExemption) {
             return;
@@ -76,10 +87,14 @@ impl PendingExemptions {
     }
 }
 
-/// The entries that an event of this table can belong to. After a rename, that is any of them.
+/// Returns the OIDs of the relay's tables that an event with this table name can belong to.
+///
+/// If no table has the name, one was renamed, so all are returned. The exception is the name of a *retired* table, one that
+/// was dropped or removed from the relay, for which none is returned.
 pub(super) fn entries_named(state: &State, name: &TableName) -> Vec<u32> {
     let mut oids = state.oids();
-    oids.retain(|oid| state.entry(*oid).is_some_and(|it| it.name == *name));
-    let is_retired = || state.registry.retired.values().any(|it| *it == name.to_string());
+    oids.retain(|oid| state.entry(*oid).is_some_and(|entry| entry.name == *name));
+    let is_retired =
+        || state.registry.retired.values().any(|retired_name| *retired_name == name.to_string());
     if oids.is_empty() && !is_retired() { state.oids() } else { oids }
 }

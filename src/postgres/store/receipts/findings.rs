@@ -1,4 +1,7 @@
-//! The stored results of the audit: its progress, and the bounded list of unaccounted rows.
+//! Stores the results of the audit: its progress in `pgoutbox.audit`, and a bounded list in `pgoutbox.unaccounted`.
+//!
+//! An outbox row is *unaccounted* if it counts as processed but has no receipt, so it may never have been delivered.
+//! Retention keeps the listed rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,12 +16,15 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-/// With this many listed rows, a relay's retention stops, and a table with further ones keeps its receipts.
+/// The maximum length of a relay's list. Once it is full, the relay's retention stops, and a table with further
+/// unaccounted rows keeps its receipts instead of expiring them.
 pub const MAX_UNACCOUNTED: usize = 10_000;
 
 const READING: &str = "reading the audit results";
 const WRITING: &str = "writing the audit results";
 
+/// Selects the progress of the relay `$1`, the number of its unaccounted rows, and the oldest three as examples.
+/// The outer join yields one row even if no audit has run yet.
 const STATUS: &str = "\
 SELECT accounted_until, expired_before, (SELECT count(*) FROM pgoutbox.unaccounted WHERE relay = $1) AS unaccounted_rows,
        ARRAY(SELECT json_build_array(table_name, left(id, 100)) FROM pgoutbox.unaccounted WHERE relay = $1 ORDER BY created_at, id LIMIT 3) AS examples
@@ -28,29 +34,35 @@ const LIST: &str = "\
 SELECT table_oid, table_name AS table, id, id_column, created_at::text, found_at, encode(key, 'hex') AS key
 FROM pgoutbox.unaccounted WHERE relay = $1 ORDER BY table_name, unaccounted.created_at, id";
 
+/// A relay's row in `pgoutbox.audit`. Each field is `None` until it is first stored.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct AuditProgress {
+    /// The audit has compared the rows committed before this time with the receipts.
     pub accounted_until: Option<Timestamp>,
+    /// Rows created before this time need no receipt, because theirs may have expired.
     pub expired_before: Option<Timestamp>,
+    /// Where the next audit of each table starts, as JSON.
     pub cursors: Option<String>,
 }
 
-/// A row that counts as published, but has no receipt.
+/// An outbox row that counts as processed, but has no receipt.
 #[derive(Clone, Debug, Serialize)]
 pub struct UnaccountedRow {
     #[serde(skip)]
     pub table_oid: u32,
     pub table: String,
     pub id: String,
-    /// See [`Table::id_signature`].
+    /// The signature that the table's ID column had when the row was found. If that changes, `id` may no longer match.
     #[serde(skip)]
     pub id_column: String,
     pub created_at: Option<Timestamp>,
     pub found_at: Timestamp,
+    /// The digest of the ID and the creation time, by which a receipt would identify the row.
     #[serde(skip)]
     pub key: ReceiptKey,
 }
 
+/// An [`UnaccountedRow`] as the query returns it, with `created_at` as text and `key` in hexadecimal.
 #[derive(Deserialize)]
 struct ListedRow {
     table_oid: u32,
@@ -62,27 +74,29 @@ struct ListedRow {
     key: String,
 }
 
-/// The results of one relay.
+/// Reads and writes the audit results of one relay.
 #[derive(Clone, Copy)]
 pub struct Findings<'a> {
     pub session: &'a SqlSession,
+    /// The configured slot name, which all shards share.
     pub relay: &'a str,
 }
 
 impl UnaccountedRow {
-    /// Whether it was found in `table` before the ID column was converted or replaced.
+    /// Whether this row was found in `table`, and the table's ID column has since been converted or replaced.
     pub fn has_other_id_column(&self, table: &Table) -> bool {
         (table.members.contains(&self.table_oid) || self.table == table.name.to_string())
             && self.id_column != table.id_signature()
     }
 
+    /// Whether this row may belong to `table`, allowing for a rename or a restore since it was found.
     pub fn may_be_in(&self, table: &Table, state: &State) -> bool {
         may_be_table(self.table_oid, &self.table, table, state)
     }
 }
 
 impl Findings<'_> {
-    /// `state` is that of any of the relay's shards.
+    /// Reads the summary that `pgoutbox status` shows. `state` can be that of any of the relay's shards.
     pub async fn status(self, state: &State) -> Result<ReceiptStatus, Failure> {
         let status: ReceiptStatus =
             self.session.read(READING, STATUS, &[&self.relay]).await?.pop().unwrap_or_default();
@@ -95,7 +109,7 @@ impl Findings<'_> {
         Ok(self.session.read(READING, sql, &[&self.relay]).await?.pop().unwrap_or_default())
     }
 
-    /// Stores the fields that are set. Times only advance.
+    /// Stores the fields of `progress` that are `Some`. A stored time never moves backward.
     pub async fn store(self, progress: &AuditProgress) -> Result<(), Failure> {
         let sql = format!(
             "{LOCAL_COMMIT}
@@ -113,33 +127,39 @@ impl Findings<'_> {
     }
 
     pub async fn list(self) -> Result<Vec<UnaccountedRow>, Failure> {
-        let row = |ListedRow { table_oid, table, id, id_column, created_at, found_at, key }| {
-            let bytes = u128::from_str_radix(&key, 16).ok()?.to_be_bytes();
-            let key = ReceiptKey::unpack(bytes.last_chunk::<{ ReceiptKey::BYTES }>()?).next()?;
-            let created_at = created_at.and_then(|it| crate::outbox::time_micros(it.as_bytes()));
-            Some(UnaccountedRow {
-                table_oid,
-                table,
-                id,
-                id_column,
-                created_at: created_at.map(Timestamp::from_micros),
-                found_at,
-                key,
-            })
-        };
+        let parse_row =
+            |ListedRow { table_oid, table, id, id_column, created_at, found_at, key }| {
+                // A key is shorter than a `u128`, so it occupies the last bytes of the parsed number.
+                let padded = u128::from_str_radix(&key, 16).ok()?.to_be_bytes();
+                let key_bytes = padded.last_chunk::<{ ReceiptKey::BYTES }>()?;
+                let key = ReceiptKey::unpack(key_bytes).next()?;
+                let created_at =
+                    created_at.and_then(|it| crate::outbox::time_micros(it.as_bytes()));
+                Some(UnaccountedRow {
+                    table_oid,
+                    table,
+                    id,
+                    id_column,
+                    created_at: created_at.map(Timestamp::from_micros),
+                    found_at,
+                    key,
+                })
+            };
+
         let rows = self.session.read(READING, LIST, &[&self.relay]).await?;
         rows.into_iter()
-            .map(row)
+            .map(parse_row)
             .collect::<Option<_>>()
             .ok_or_else(|| Failure::definite(format!("{READING}: invalid key")))
     }
 
-    /// Adds rows while the list has room. The receipts of a row may have expired since it was compared.
+    /// Adds rows while the list has room. A row created before `expired_before` is ignored, because its receipt may have
+    /// expired while the audit ran.
     pub async fn add(self, rows: &[UnaccountedRow]) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
         }
-        let values = |row: &UnaccountedRow| {
+        let row_sql = |row: &UnaccountedRow| {
             format!(
                 "({}, {}, {}, {}, {}, {}::timestamptz)",
                 row.table_oid,
@@ -150,7 +170,8 @@ impl Findings<'_> {
                 time_literal(row.created_at)
             )
         };
-        let (relay, values): (_, Vec<_>) = (literal(self.relay), rows.iter().map(values).collect());
+        let relay = literal(self.relay);
+        let values: Vec<_> = rows.iter().map(row_sql).collect();
         let sql = format!(
             "{LOCAL_COMMIT}
              INSERT INTO pgoutbox.unaccounted (relay, table_oid, table_name, key, id, id_column, created_at)

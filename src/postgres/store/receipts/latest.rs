@@ -1,4 +1,9 @@
-//! Finds the latest receipts of a few events in one pass, newest first. The pass ends once each event has one.
+//! Finds the latest receipt of each of a few events, in one backward scan that ends once every event has one.
+//!
+//! Each row of `pgoutbox.receipts` is a *batch* of receipts from one *source*, which is an outbox table under one OID and
+//! name. A batch's *position* is its `written_at` and serial `number`. `oldest_created` and `newest_created` bound the
+//! creation times of its events, and `keys` concatenates their keys. A key is a digest of the event's ID, followed by one of
+//! its creation time if that is known.
 
 use std::time::Duration;
 
@@ -13,12 +18,14 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::{Receipt, ReceiptBatch, ReceiptKey};
 
+/// An event whose receipt is being searched for.
 #[derive(Clone, Copy, Debug)]
 pub struct WantedReceipt {
     pub key: ReceiptKey,
+    /// The creation time of the event's row, if it is known.
     pub created: Option<Timestamp>,
-    /// A record without a creation time counts only if it was written after this transaction. An older one belongs to an
-    /// earlier row with the same ID.
+    /// A transaction ID. Unless the creation times are known to match, a receipt counts only if a later transaction wrote it.
+    /// An older one belongs to an earlier row with the same ID. `None` accepts any.
     pub not_before: Option<u32>,
 }
 
@@ -33,11 +40,13 @@ impl WantedReceipt {
     /// Whether a receipt or parked event with this key, written by the transaction `xmin`, is that of the wanted event.
     pub fn matches(&self, key: ReceiptKey, xmin: u32) -> bool {
         let is_exact = self.created.is_some() && key == self.key;
-        let is_later = |first: u32| xmin.wrapping_sub(first).cast_signed() > 0;
-        is_exact || key.matches(self.key) && self.not_before.is_none_or(is_later)
+        // Transaction IDs wrap around, so they are compared modulo 2^32.
+        let is_written_after = |xid: u32| xmin.wrapping_sub(xid).cast_signed() > 0;
+        // Unlike `==`, `matches` accepts an unknown creation time on either side.
+        is_exact || (key.matches(self.key) && self.not_before.is_none_or(is_written_after))
     }
 
-    /// An SQL condition for the stored rows that can have it. The test of the times spares reading `keys`.
+    /// Returns an SQL condition for the batches that may have this receipt. It tests the times first, to avoid reading `keys`.
     fn candidates(&self) -> String {
         format!(
             "CASE WHEN {} NOT BETWEEN oldest_created AND newest_created THEN false ELSE position(decode('{:016x}', 'hex') IN keys) > 0 END",
@@ -47,7 +56,7 @@ impl WantedReceipt {
     }
 }
 
-/// The latest receipt among `sources` for each of `wanted`.
+/// Returns the latest receipt among `sources` for each of `wanted`, in the same order, or `None` where there is none.
 pub async fn latest_receipts(
     session: &SqlSession,
     sources: &[ReceiptSource],
@@ -55,60 +64,85 @@ pub async fn latest_receipts(
 ) -> Result<Vec<Option<Receipt>>, Failure> {
     let mut latest: Vec<Option<(ScanPosition, Receipt)>> = vec![None; wanted.len()];
     for source in sources {
-        let mut before = None;
+        // The position of the last batch that was read. The rest of the source precedes it.
+        let mut cursor: Option<ScanPosition> = None;
         loop {
-            // The events whose latest receipt can be in the rest of this source.
-            let found_at = latest.iter().map(|it| it.as_ref().map(|(position, _)| *position));
-            let (open, found_at): (Vec<WantedReceipt>, Vec<_>) = wanted
+            // An event is unresolved while the rest of this source could have a later receipt than the one found so far.
+            let is_unresolved = |found_at: Option<ScanPosition>| match (found_at, cursor) {
+                (Some(found_at), Some(cursor)) => found_at < cursor,
+                _ => true,
+            };
+            let found_positions =
+                latest.iter().map(|found| found.as_ref().map(|(position, _)| *position));
+            let (unresolved, found_positions): (Vec<WantedReceipt>, Vec<_>) = wanted
                 .iter()
                 .copied()
-                .zip(found_at)
-                .filter(|(_, at)| before.is_none() || *at < before)
+                .zip(found_positions)
+                .filter(|(_, found_at)| is_unresolved(*found_at))
                 .unzip();
-            let Some(oldest) = found_at.into_iter().min() else { break };
-            let from = oldest.map(|(time, _)| time);
+
+            // The scan need not go back beyond the oldest of their receipts. While one of them has no receipt, the minimum is
+            // `None`, and the scan has no such bound.
+            let Some(oldest_found) = found_positions.into_iter().min() else { break };
+            let written_from = oldest_found.map(|(time, _)| time);
             let Some(StoredBatch { position, xmin, batch }) =
-                next_candidate(session, source, &open, from, before).await?
+                next_candidate(session, source, &unresolved, written_from, cursor).await?
             else {
                 break;
             };
+
             for receipt in batch.receipts() {
                 for (wanted, latest) in wanted.iter().zip(&mut latest) {
                     if wanted.matches(receipt.key, xmin)
-                        && latest.as_ref().is_none_or(|(at, _)| *at <= position)
+                        && latest.as_ref().is_none_or(|(found_at, _)| *found_at <= position)
                     {
                         *latest = Some((position, receipt.clone()));
                     }
                 }
             }
-            before = Some(position);
+            cursor = Some(position);
         }
     }
-    Ok(latest.into_iter().map(|it| it.map(|(_, receipt)| receipt)).collect())
+    Ok(latest.into_iter().map(|found| found.map(|(_, receipt)| receipt)).collect())
 }
 
+/// Reads the newest batch of `source` that may have one of the `wanted` receipts. If the bounds are given, it was written
+/// at or after `written_from`, and precedes the position `before`.
 async fn next_candidate(
     session: &SqlSession,
     source: &ReceiptSource,
     wanted: &[WantedReceipt],
-    from: Option<Timestamp>,
+    written_from: Option<Timestamp>,
     before: Option<ScanPosition>,
 ) -> Result<Option<StoredBatch>, Failure> {
+    // An unknown time sorts first, so there is a range only if all creation times are known.
     let mut times: Vec<_> = wanted.iter().map(|it| it.created).collect();
     times.sort_unstable();
     let created = times.first().copied().flatten().zip(times.last().copied().flatten());
-    // Two binary searches rule out most stored rows, however many events are wanted.
-    let spans_a_time = created.map_or("true".to_owned(), |_| {
-        let bucket = |column: &str, shift: i64| {
-            let bounds: Vec<_> =
-                times.iter().flatten().map(|it| it.plus_micros(shift).to_string()).collect();
+
+    // `width_bucket` counts the wanted times up to a value. A batch spans one of them if more are at or before its newest time
+    // than strictly before its oldest, which the shift by 1 µs achieves. These two binary searches rule out most batches,
+    // however many events are wanted.
+    let spans_a_time = if created.is_some() {
+        let bucket = |column: &str, shift_micros: i64| {
+            let bounds: Vec<_> = times
+                .iter()
+                .flatten()
+                .map(|time| time.plus_micros(shift_micros).to_string())
+                .collect();
             format!("width_bucket({column}, '{{{}}}'::timestamptz[])", bounds.join(","))
         };
         format!("({} > {}) IS NOT FALSE", bucket("newest_created", 0), bucket("oldest_created", 1))
-    });
+    } else {
+        "true".to_owned()
+    };
+
+    // The filter's upper bound is exclusive, but earlier batches can have the same time as `before`.
+    let written_until = before.map(|(time, _)| time.plus_micros(1));
     let is_earlier = before.map_or("true".to_owned(), |(time, number)| {
         format!("(written_at, number) < ({}, {number})", time_literal(Some(time)))
     });
+
     // A plan that sorts could not stop at the first match.
     let limits = Limits::INHERITED
         .with(Switch::NoSort)
@@ -120,14 +154,16 @@ async fn next_candidate(
          ORDER BY written_at DESC, number DESC LIMIT 1",
         micros("written_at"),
         micros("settled_from"),
-        source.condition(ReceiptFilter { written: (from, before.map(|(time, _)| time.plus_micros(1))), created }),
+        source.condition(ReceiptFilter { written: (written_from, written_until), created }),
         wanted.iter().map(WantedReceipt::candidates).collect::<Vec<_>>().join(" OR ")
     );
+
     let rows = session.texts(DOING, limits, &sql).await?;
     let invalid = || Failure::definite(format!("{DOING}: a stored row is invalid"));
     rows.first().map(|row| parse(row).ok_or_else(invalid)).transpose()
 }
 
+/// Parses the columns `written_at`, `number`, `settled_from`, `xmin`, `outcomes`, `details` and `keys`, in that order.
 fn parse(row: &SimpleQueryRow) -> Option<StoredBatch> {
     let number = |column: usize| row.get(column)?.parse::<i64>().ok();
     let bytes = |column: usize| BASE64_STANDARD.decode(row.get(column)?.replace('\n', "")).ok();

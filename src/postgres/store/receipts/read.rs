@@ -1,4 +1,9 @@
-//! Finds receipts. They are indexed by table and by the time of their write, which usually follows the row's creation closely.
+//! Scans `pgoutbox.receipts`, and decides which receipts can belong to an outbox table.
+//!
+//! Each stored row is a *batch* of receipts. Its `keys` are digests of the events' IDs and creation times. Batches are indexed
+//! by table and by the time of their write, which usually follows the creation of their outbox rows closely.
+//!
+//! A table is *retired* if it was dropped or removed from the relay. The state lists it until its receipts have expired.
 
 use serde::Deserialize;
 use tokio_postgres::Row;
@@ -14,10 +19,10 @@ use crate::relay::receipt::ReceiptBatch;
 
 pub(super) const DOING: &str = "reading `pgoutbox.receipts`";
 
-/// Stored rows per query, each with at most 40 KiB of keys.
+/// How many batches one query reads. Each has at most 40 KiB of keys.
 const PAGE: usize = 64;
 
-// One index lookup per table.
+/// Selects the distinct sources of the relay `$1`. The recursion is a loose index scan, with one lookup per source.
 const SOURCES: &str = "\
 WITH RECURSIVE source AS (
     (SELECT table_oid, table_name FROM pgoutbox.receipts WHERE relay = $1 ORDER BY 1, 2 LIMIT 1)
@@ -27,16 +32,16 @@ WITH RECURSIVE source AS (
         WHERE relay = $1 AND (table_oid, table_name) > (source.table_oid, source.table_name) ORDER BY 1, 2 LIMIT 1) AS next)
 SELECT $1::text AS relay, table_oid AS oid, table_name AS name FROM source";
 
-/// A table as it was when receipts were written for it.
+/// The OID and name that an outbox table had when receipts were written for it. A rename or restore starts a new source.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ReceiptSource {
     relay: String,
-    /// 0 for logical messages, and for a table that no longer existed.
+    /// The table's OID, or 0 for logical messages and for a table that no longer existed.
     pub oid: u32,
     pub name: String,
 }
 
-/// The times of write to search: from the first up to, but excluding, the second.
+/// An inclusive lower and an exclusive upper bound on the time at which a batch was written. `None` is unbounded.
 pub type WrittenRange = (Option<Timestamp>, Option<Timestamp>);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,7 +51,7 @@ pub struct ReceiptFilter {
     pub created: Option<(Timestamp, Timestamp)>,
 }
 
-/// The time and number of a stored row.
+/// A batch's position in a scan: the time of its write, and its serial `number`, which breaks ties.
 pub type ScanPosition = (Timestamp, i64);
 
 impl ReceiptSource {
@@ -54,12 +59,12 @@ impl ReceiptSource {
         session.read(DOING, SOURCES, &[&relay]).await
     }
 
-    /// The source that new receipts of `table` have.
+    /// Returns the source under which new receipts of `table` are stored.
     pub fn current(relay: &str, table: &Table) -> Self {
         Self { relay: relay.to_owned(), oid: table.oid, name: table.name.to_string() }
     }
 
-    /// The sources that can have receipts of `table`, the likeliest first.
+    /// Returns those of `all` that can have receipts of `table`. Those with its OID come first, and then those with its name.
     pub fn of_table(all: &[Self], table: &Table, state: &State) -> Vec<Self> {
         let mut sources = all.to_vec();
         sources.retain(|it| may_be_table(it.oid, &it.name, table, state));
@@ -67,7 +72,7 @@ impl ReceiptSource {
         sources
     }
 
-    /// The keys of the next stored rows after `after`, in the order of their writes. Empty at the end.
+    /// Reads the position and packed keys of the next batches after `after`, oldest first. The result is empty at the end.
     pub async fn keys(
         &self,
         session: &SqlSession,
@@ -78,7 +83,7 @@ impl ReceiptSource {
         Ok(rows.iter().map(|row| (position(row), row.get("keys"))).collect())
     }
 
-    /// Like [`ReceiptSource::keys`], with the whole receipts.
+    /// Like [`Self::read_keys`], but reads the whole receipts.
     pub async fn batches(
         &self,
         session: &SqlSession,
@@ -102,7 +107,7 @@ impl ReceiptSource {
         Ok(batches)
     }
 
-    /// The next stored rows after `after`, each with its [`position`] and these columns.
+    /// Reads the next batches after `after`, each with its [`scan_position`] followed by `columns`.
     async fn page(
         &self,
         session: &SqlSession,
@@ -121,6 +126,7 @@ impl ReceiptSource {
         session.query(DOING, &sql, &[]).await
     }
 
+    /// Whether this source has a batch that only rows created before `before` can need.
     pub async fn has_expired(
         &self,
         session: &SqlSession,
@@ -133,7 +139,9 @@ impl ReceiptSource {
         Ok(session.query_opt(DOING, &sql, &[]).await?.is_some())
     }
 
-    /// A row can be dated after its receipt. If that date is unknown, an hour allows for the clock of the application.
+    /// Returns an SQL condition for the batches that were written before `before`, and whose rows were all created before it.
+    ///
+    /// The application's clock can date a row later than its receipt. If the creation times are unknown, an hour allows for that.
     pub(super) fn expired(&self, before: Timestamp) -> String {
         format!(
             "{} AND coalesce(newest_created, written_at + interval '1 hour') < {}",
@@ -142,6 +150,7 @@ impl ReceiptSource {
         )
     }
 
+    /// Returns an SQL condition for this source's batches that pass the filter. Unknown creation times always pass.
     pub(super) fn condition(
         &self,
         ReceiptFilter { written: (from, until), created }: ReceiptFilter,
@@ -164,21 +173,31 @@ impl ReceiptSource {
     }
 }
 
-/// Whether a table that had this OID and name can be `table` or part of it. A rename changes the name, and a restore the
-/// OID; both can change, so only the relay's other tables, present or past, are ruled out. Tenants repeat serial IDs.
+/// Whether a table that had this OID and name can be `table` or one of its partitions.
+///
+/// A rename changes the name, and a restore the OID. Both can happen, so only the relay's other tables, present or past, are
+/// ruled out. They must be, because the tables of different tenants repeat the same serial IDs.
 pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool {
-    let is_other = || {
+    let is_other_table = || {
         state.registry.tables.iter().any(|(other, entry)| {
             !table.members.contains(other) && (*other == oid || entry.name.to_string() == name)
         })
     };
-    // Without an entry of its own, the table is read through its parent.
-    table.members.contains(&oid)
-        || state.entry(table.oid).is_none()
-        // Not its parked events, which have no OID: retention must keep a row whose values they can no longer read.
-        || oid != 0 && state.was_partition_of(table, oid, name)
-        || name == table.name.to_string() && !state.registry.retired.contains_key(&oid)
-        || !(is_foreign(oid, name, state) || is_other())
+    let has_own_oid = table.members.contains(&oid);
+    // Without an entry of its own in the state, the table is read through its parent.
+    let is_read_through_parent = || state.entry(table.oid).is_none();
+    // A detached partition accepts the receipts of its former parent. It does not accept the parent's parked events, which
+    // callers pass with OID 0: those can no longer read their values from its rows, so retention must keep the rows.
+    let is_former_parent = || oid != 0 && state.was_partition_of(table, oid, name);
+    let has_own_name =
+        || name == table.name.to_string() && !state.registry.retired.contains_key(&oid);
+    let is_ruled_out = || is_foreign(oid, name, state) || is_other_table();
+
+    has_own_oid
+        || is_read_through_parent()
+        || is_former_parent()
+        || has_own_name()
+        || !is_ruled_out()
 }
 
 /// Whether this OID or name is that of a retired table or of logical messages.

@@ -1,4 +1,7 @@
-//! Creates the receipt tables, and tests whether a role can use them.
+//! Builds the SQL that creates and empties the receipt tables, for `init` and `drop`, and tests whether a database role can
+//! use them.
+//!
+//! `receipts` has the events' outcomes, `unaccounted` the processed rows that lack a receipt, and `audit` the audit's progress.
 
 use std::time::Duration;
 
@@ -13,10 +16,11 @@ pub const TABLES: [&str; 3] = ["receipts", "unaccounted", "audit"];
 
 const CREATE: &str = include_str!("../../../../migrations/0011_receipts.sql");
 
-// Digests do not compress.
+/// Turns off compression for the packed columns, because the digests in them do not compress.
 const STORAGE: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
 
-// Every relay's retention must see the receipts of the others.
+/// Lets the role of every relay read the tables, because each relay's retention must see the receipts of the others.
+/// Such a role is recognized by its `UPDATE` privilege on `pgoutbox.relay`. Grantee 0 is `PUBLIC`.
 const SHARE: &str = "\
 DO $share$
 DECLARE reader text;
@@ -27,38 +31,43 @@ BEGIN
     END LOOP;
 END $share$;\n";
 
+/// Selects how many of the tables `$2` exist, whether the role `$1` may read them all, and whether it may also write them.
 const ACCESS: &str = "\
 SELECT count(DISTINCT class.oid), bool_and(is_granted) FILTER (WHERE privilege = 'SELECT') IS TRUE, bool_and(is_granted) IS TRUE
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = relnamespace, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) AS privilege,
      has_table_privilege(coalesce($1::text::name, current_user), class.oid, privilege) AS is_granted
 WHERE nspname = 'pgoutbox' AND relname = ANY ($2::text[]::name[])";
 
+/// What a database role can do with the receipt tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptAccess {
+    /// At least one of the tables does not exist.
     Missing,
+    /// The role may not read all of them.
     Denied,
     ReadOnly,
+    /// The role may read and write them.
     Ready,
 }
 
 impl ReceiptAccess {
-    /// That of `role`, or else of the session's role.
+    /// Reads the access of `role`, or of the connected role if that is `None`.
     pub async fn read(session: &SqlSession, role: Option<&str>) -> Result<Self, Failure> {
         let row = session
             .query_one("checking for `pgoutbox.receipts`", ACCESS, &[&role, &&TABLES[..]])
             .await?;
-        Ok(
-            match (
-                row.get::<_, i64>(0).unsigned_abs() == TABLES.len() as u64,
-                row.get(1),
-                row.get(2),
-            ) {
-                (false, ..) => Self::Missing,
-                (true, false, _) => Self::Denied,
-                (true, true, false) => Self::ReadOnly,
-                (true, true, true) => Self::Ready,
-            },
-        )
+        let all_exist = row.get::<_, i64>(0).unsigned_abs() == TABLES.len() as u64;
+        let may_read: bool = row.get(1);
+        let may_write: bool = row.get(2);
+        Ok(if !all_exist {
+            Self::Missing
+        } else if !may_read {
+            Self::Denied
+        } else if !may_write {
+            Self::ReadOnly
+        } else {
+            Self::Ready
+        })
     }
 
     pub fn may_read(self) -> bool {
@@ -75,11 +84,13 @@ pub async fn is_enabled(
     Ok(is_wanted(source) && ReceiptAccess::read(session, role).await? == ReceiptAccess::Ready)
 }
 
+/// Whether the configuration asks for receipts. A relay without a slot name stores nothing.
 pub fn is_wanted(source: &PostgresConfig) -> bool {
     source.receipts != ReceiptMode::Off && source.slot.is_some()
 }
 
-/// A publication that would include the new tables and may have a subscriber, which stops at a table that it lacks.
+/// Returns a publication that makes it unsafe to create the receipt tables: it would include them, and may have a
+/// subscriber, which stops at a table that it lacks.
 pub async fn obstructing_publication(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -88,7 +99,7 @@ pub async fn obstructing_publication(
     Ok(row.map(|row| row.get(0)))
 }
 
-/// Creates the tables unless they exist.
+/// Returns the SQL that creates the tables unless they exist.
 pub fn create_sql() -> String {
     format!("{CREATE}{STORAGE}{SHARE}")
 }
@@ -98,11 +109,13 @@ pub fn grant_sql(role: &str) -> String {
     format!("GRANT SELECT, INSERT, UPDATE, DELETE ON TABLE {tables} TO {}", escape_identifier(role))
 }
 
-/// For a role that cannot read the tables: fails if rows need a receipt, or some may be listed as unaccounted for.
-pub async fn require_unused(session: &SqlSession, are_expected: bool) -> Result<(), Failure> {
+/// Checks that retention is safe for a role that cannot read the receipt tables. Fails if `rows_need_receipts`, or if the
+/// size of `pgoutbox.unaccounted` shows that it may list rows.
+pub async fn require_unused(session: &SqlSession, rows_need_receipts: bool) -> Result<(), Failure> {
     let sql = "SELECT pg_relation_size('pgoutbox.unaccounted') > 0, current_user::text";
     let row = session.query_one("checking for unaccounted rows", sql, &[]).await?;
-    if !are_expected && !row.get::<_, bool>(0) {
+    let may_have_unaccounted_rows: bool = row.get(0);
+    if !rows_need_receipts && !may_have_unaccounted_rows {
         return Ok(());
     }
     let role = row.get(1);
@@ -111,7 +124,7 @@ pub async fn require_unused(session: &SqlSession, are_expected: bool) -> Result<
     Err(Failure::fixable(message).fix(format!("`{}`", grant_sql(role))))
 }
 
-/// The part of `init --print` that enables receipts.
+/// Returns the part of the script of `init --print` that enables receipts.
 pub fn script(source: &PostgresConfig, role: &str) -> String {
     if !is_wanted(source) {
         return String::new();
@@ -127,10 +140,11 @@ pub fn script(source: &PostgresConfig, role: &str) -> String {
     format!("\nDO {quote}\n{body}\n{quote};\n")
 }
 
+/// Whether any of the tables has a row of `relay`.
 pub async fn has_rows(session: &SqlSession, relay: &str) -> Result<bool, Failure> {
-    let each =
+    let conditions =
         TABLES.map(|table| format!("EXISTS (SELECT FROM pgoutbox.{table} WHERE relay = $1)"));
-    let sql = format!("SELECT {}", each.join(" OR "));
+    let sql = format!("SELECT {}", conditions.join(" OR "));
     Ok(session.query_one("reading `pgoutbox.receipts`", &sql, &[&relay]).await?.get(0))
 }
 
@@ -142,13 +156,14 @@ pub fn is_removal(sql: &str) -> bool {
     sql.starts_with(&REMOVAL_LIMITS.local_sql())
 }
 
-/// Deletes the rows of one relay.
+/// Returns the SQL that deletes the rows of one relay.
 pub fn removal_sql(relay: &str) -> String {
-    let each = TABLES
+    let statements = TABLES
         .map(|table| format!("DELETE FROM pgoutbox.{table} WHERE relay = {}", literal(relay)));
-    format!("{}{}", REMOVAL_LIMITS.local_sql(), each.join("; "))
+    format!("{}{}", REMOVAL_LIMITS.local_sql(), statements.join("; "))
 }
 
+/// Returns the query for [`obstructing_publication`]. It selects nothing if an explicit `receipts: on` accepts the risk.
 fn obstruction_sql(source: &PostgresConfig) -> String {
     if source.receipts == ReceiptMode::On {
         return "SELECT '' WHERE false".to_owned();
@@ -156,7 +171,8 @@ fn obstruction_sql(source: &PostgresConfig) -> String {
     subscribed_publication_sql(source)
 }
 
-/// Selects a publication that includes new tables in `pgoutbox`. The relay's own counts only if the database has another logical slot.
+/// Returns a query for a publication that would include new tables in the schema `pgoutbox`. The relay's own publication
+/// counts only if the database has another logical slot, which could be a subscriber's.
 pub fn subscribed_publication_sql(source: &PostgresConfig) -> String {
     format!(
         "SELECT pubname::text FROM pg_publication

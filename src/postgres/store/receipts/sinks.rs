@@ -1,4 +1,7 @@
-//! Finds the sinks that a relay has delivered to lately, for state that does not record them.
+//! Finds out from its receipts which sinks a relay has delivered to lately.
+//!
+//! Earlier releases did not record their sinks in the stored state. A trial needs to know them, so that it does not consume
+//! the events of a relay that delivers to a broker.
 
 use std::collections::BTreeSet;
 
@@ -7,22 +10,22 @@ use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::relay::receipt::Disposition;
 
-/// How many of a table's newest receipt batches are read. The very last ones may come from a
-/// trial of an earlier release that took the relay over by accident.
+/// How many of a table's newest receipt batches are read. One would not do: a trial of an earlier release may have taken the
+/// relay over by accident, and its receipts would hide those of the real sinks.
 const BATCHES_PER_TABLE: usize = 1000;
 
-/// The sink names in the newest receipts of each table of `relay`.
+/// Returns the sink names in the newest receipts of each table of `relay`.
 pub async fn latest_sink_names(
     session: &SqlSession,
     relay: &str,
 ) -> Result<BTreeSet<String>, Failure> {
     let mut names = BTreeSet::new();
-    for source in ReceiptSource::all(session, relay).await? {
+    for table in ReceiptSource::all(session, relay).await? {
         let sql = format!(
             "SELECT DISTINCT outcomes FROM (
                  SELECT outcomes FROM pgoutbox.receipts WHERE {}
                  ORDER BY written_at DESC, number DESC LIMIT {BATCHES_PER_TABLE}) AS newest",
-            source.condition(ReceiptFilter::default())
+            table.condition(ReceiptFilter::default())
         );
         for row in session.query(DOING, &sql, &[]).await? {
             let outcomes: Vec<Disposition> = serde_json::from_slice(row.get(0))

@@ -1,4 +1,4 @@
-//! What `status`, `check` and the metrics say about receipts and their audit.
+//! Summarizes a relay's receipts and their audit for `status`, `check` and the metrics, and words the messages about them.
 
 use std::collections::BTreeMap;
 
@@ -13,52 +13,67 @@ use crate::primitives::unit::counted;
 /// A failure to store receipts is a problem for this many seconds after it last occurred.
 const RECENT: f64 = 300.0;
 
-/// What `status` shows.
+/// How far the audit has come, what it has found, and when receipts were lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ReceiptStatus {
-    /// Rows created before this time need no receipt. `None` while none does.
+    /// The receipt horizon: rows created before this time need no receipt. It is `None` while no row needs one.
     pub horizon: Option<Timestamp>,
     /// The audit has compared the rows committed before this time.
     pub accounted_until: Option<Timestamp>,
+    /// The receipts of rows created before this time may have expired. It is `None` until the first ones do.
     pub expired_before: Option<Timestamp>,
+    /// The number of processed rows for which the audit has found no receipt.
     pub unaccounted_rows: u64,
-    /// The table and ID of the oldest of them.
+    /// The table and ID of the oldest few unaccounted rows.
     pub examples: Vec<(String, String)>,
-    /// The losses of receipts for which rows are exempt, oldest first.
+    /// The periods in which receipts were lost, oldest first. Their rows are exempt from the audit.
     pub exemptions: Vec<ReceiptLoss>,
-    /// How far the audit is behind the published rows.
+    /// How far the audit is behind the processed rows.
     pub audit_lag_seconds: u64,
 }
 
 impl ReceiptStatus {
-    /// Adds what the relay's state says, which is readable even if the receipt tables are not.
+    /// Fills in the fields that derive from the relay's state, which is readable even if the receipt tables are not.
     #[must_use]
     pub fn with_state(self, state: &State) -> Self {
+        // `period` is the time span in which the relay has stored receipts. Below, `max` prefers any known time to `None`.
         let period = state.registry.receipts;
         let expired_before = self.expired_before.max(period.and_then(|it| it.expired_before));
-        let tables = state.registry.tables.values().filter_map(|it| it.horizon.as_ref());
-        let horizons: Vec<_> = tables.map(|it| it.horizon.time).collect();
-        let start = period.map(|it| it.horizon.time);
+        let tables = state.registry.tables.values().filter_map(|entry| entry.horizon.as_ref());
+        let table_horizons: Vec<_> = tables.map(|table| table.horizon.time).collect();
+        let latest_horizon = period.map(|period| {
+            let other_bounds = table_horizons.iter().copied().chain(expired_before);
+            other_bounds.fold(period.horizon.time, Ord::max)
+        });
+
+        // Each table has its own exemption for a loss, so those with the same start and cause are merged.
         let mut losses = BTreeMap::new();
         for loss in state.exemptions().map(|it| it.loss) {
             let known: &mut ReceiptLoss = losses.entry((loss.since, loss.cause)).or_insert(loss);
             known.until = known.until.max(loss.until);
         }
-        // Listed rows stop `accounted_until`, and have their own alert.
-        let published = state.published_until().filter(|_| self.unaccounted_rows == 0);
-        let audited = self.accounted_until.max(horizons.iter().copied().min());
-        let lag = published.zip(audited).map_or(0, |(a, b)| a.as_micros() - b.as_micros());
+
+        // The audit starts at the earliest receipt horizon.
+        let audited_until = self.accounted_until.max(table_horizons.iter().copied().min());
+        let lag_micros = match state.published_until().zip(audited_until) {
+            // Unaccounted rows stop `accounted_until`, but have their own alert, so they are not reported as lag too.
+            Some((processed, audited)) if self.unaccounted_rows == 0 => {
+                processed.as_micros() - audited.as_micros()
+            }
+            _ => 0,
+        };
+
         Self {
-            horizon: start.and(start.max(horizons.into_iter().max()).max(expired_before)),
+            horizon: latest_horizon,
             expired_before,
             exemptions: losses.into_values().collect(),
-            audit_lag_seconds: u64::try_from(lag / 1_000_000).unwrap_or(0),
+            audit_lag_seconds: u64::try_from(lag_micros / 1_000_000).unwrap_or(0),
             ..self
         }
     }
 
-    /// The latest exemption in words.
+    /// Describes the latest exemption and counts the earlier ones, if there are any.
     pub fn exemption_summary(&self) -> Option<String> {
         let (latest, earlier) = self.exemptions.split_last()?;
         let more = match earlier.len() as u64 {
@@ -71,17 +86,18 @@ impl ReceiptStatus {
         ))
     }
 
-    /// A current or recent failure to store receipts in words, and the fix.
+    /// Describes a current or recent failure to store receipts and its fix, if there is one.
     pub fn write_problem(&self) -> Option<Advice> {
-        let is_recent = |it: &&ReceiptLoss| {
-            it.cause == LossCause::WriteFailure && Timestamp::now().seconds_since(it.until) < RECENT
+        let is_recent = |loss: &&ReceiptLoss| {
+            loss.cause == LossCause::WriteFailure
+                && Timestamp::now().seconds_since(loss.until) < RECENT
         };
         let loss = self.exemptions.iter().rfind(is_recent)?;
         let fix = format!("the relay's log has the error; `{CHECK}` tests the privileges");
         Some(Advice { cause: describe(loss), fix })
     }
 
-    /// How far the audit has come.
+    /// Describes how far the audit has come. Returns `None` while no row needs a receipt.
     pub fn summary(&self) -> Option<String> {
         let horizon = self.horizon?;
         let now = Timestamp::now();
@@ -95,18 +111,18 @@ impl ReceiptStatus {
         })
     }
 
-    /// The unaccounted rows in words, and the fix.
+    /// Describes the unaccounted rows and the fix, if there are any.
     pub fn problem(&self) -> Option<Advice> {
         let examples: Vec<_> =
             self.examples.iter().map(|(table, id)| format!("`{id}` in `{table}`")).collect();
         let rows = self.unaccounted_rows;
-        let more = self.unaccounted_rows > examples.len() as u64;
+        let has_more = self.unaccounted_rows > examples.len() as u64;
         let cause = format!(
             "{}{} without a receipt may be undelivered: {}{}",
             if rows >= MAX_UNACCOUNTED as u64 { "at least " } else { "" },
             counted(rows, "published row"),
             examples.join(", "),
-            if more { " and others" } else { "" }
+            if has_more { " and others" } else { "" }
         );
         let fix = format!(
             "list them with `{AUDIT}`; then `{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"

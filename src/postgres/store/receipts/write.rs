@@ -1,4 +1,6 @@
-//! Inserts and expires receipts. A receipt is a fact whoever writes it, so neither needs the epoch.
+//! Inserts batches of receipts into `pgoutbox.receipts`, one per row, and deletes expired ones.
+//!
+//! Unlike the relay's other writes, these are not fenced: a receipt is true even if its writer no longer owns the relay.
 
 use std::time::Duration;
 
@@ -16,16 +18,17 @@ use crate::relay::receipt::ReceiptBatch;
 
 const WRITING: &str = "writing to `pgoutbox.receipts`";
 
-/// One message is one transaction, so a frozen relay leaves none open. No commit waits for a standby that may be down.
+/// A prefix that keeps a write's commit from waiting for a standby, which may be down. Both statements are sent as one simple
+/// query, and so form one implicit transaction, which a frozen relay cannot leave open.
 pub(super) const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local;";
-/// The limits of a write to the receipts or the audit results.
+/// The timeouts of a write to the receipts or the audit results.
 pub(super) const WRITE_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_secs(2));
 
-/// Stored rows per DELETE.
 const EXPIRED_AT_ONCE: u64 = 200;
 
 const NOW: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS xid, clock_timestamp() AS time";
 
+/// Stores `batches` under the configured slot name `relay`. Each gets its table's current OID, or 0 if no such table exists.
 pub async fn insert(
     session: &SqlSession,
     relay: &str,
@@ -49,7 +52,8 @@ pub async fn insert(
     session.execute(WRITING, WRITE_LIMITS, &sql).await
 }
 
-/// Deletes some of the receipts that no row created from `before` on can need. Returns whether more remain.
+/// Deletes the oldest batches of one table that only rows created before `before` can need. Returns whether it reached
+/// [`MAX_BATCHES_PER_DELETE`], so that more may remain.
 pub async fn expire(
     session: &SqlSession,
     source: &ReceiptSource,
@@ -66,22 +70,24 @@ pub async fn expire(
     Ok(rows.first().and_then(|row| row.get(0)) == Some("t"))
 }
 
-/// The horizon that exempts every row committed so far.
+/// Returns a receipt horizon that every row committed so far precedes.
 pub async fn current_horizon(session: &SqlSession) -> Result<Horizon, Failure> {
-    let doing = "reading a snapshot";
-    session.read(doing, NOW, &[]).await?.pop().ok_or_else(|| Failure::transient(doing))
+    let context = "reading a snapshot";
+    session.read(context, NOW, &[]).await?.pop().ok_or_else(|| Failure::transient(context))
 }
 
-/// An SQL literal, or NULL for a time that PostgreSQL would not accept in this form.
+/// Formats `time` as an SQL literal. The result is NULL for `None`, and for a time that PostgreSQL would not accept.
 pub(super) fn time_literal(time: Option<Timestamp>) -> String {
-    let text =
-        time.map(|it| it.to_string()).filter(|it| it.ends_with('Z') && it.as_str() >= "0001");
+    // A time beyond the year 9999 is printed as a number, and PostgreSQL has no year before 0001 in this form.
+    let is_accepted = |text: &String| text.ends_with('Z') && text.as_str() >= "0001";
+    let text = time.map(|time| time.to_string()).filter(is_accepted);
     text.map_or("NULL".to_owned(), |it| literal(&it))
 }
 
+/// Formats `batch` as one row of the `VALUES` list in [`insert`].
 fn values(batch: &ReceiptBatch) -> Result<String, Failure> {
     let ReceiptBatch { schema, table, created, settled_from, dispositions, keys, details } = batch;
-    // Bytes, because the database's encoding may lack some characters.
+    // The JSON is stored as `bytea`, because the database's encoding may lack some of its characters.
     let outcomes = serde_json::to_vec(dispositions)
         .map_err(|error| Failure::definite(WRITING).cause(error))?;
     let names =

@@ -1,5 +1,8 @@
-//! Stores a session's receipts. If that keeps failing, the relay must still confirm, because only that frees WAL. The writer
-//! then discards receipts, and their rows become exempt.
+//! Stores a session's receipts, for the store's worker.
+//!
+//! A failed write is retried for [`RETRY_PERIOD`], during which the relay does not confirm its events. After that, the relay
+//! must confirm anyway, because only that frees WAL. The writer then discards receipts, and tries one write every
+//! [`PROBE_INTERVAL`] until one succeeds. Such a period is a *loss*, and its rows become exempt from the audit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,12 +31,14 @@ use crate::relay::receipt::{Disposition, ReceiptBatch, Receipts};
 const RETRY_PERIOD: Duration = Duration::from_secs(60);
 const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
-/// Between two attempts while receipts are discarded.
+/// The time between two attempts to write while receipts are being discarded.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// A parked event is removed by one of the next two removals after its receipt: the first may already be queued.
+/// How many of the next jobs that remove parked events can concern a discarded receipt. A delivered event is removed by one
+/// of the next two after its receipt, because the first may already have been queued without it.
 const AFFECTED_REMOVALS: u8 = 2;
 
-/// Since when no write has succeeded. It outlives sessions, so that each new one does not hold the position back again.
+/// When writes began to fail, on the wall clock and the monotonic clock, or `None` if the last one succeeded. It outlives
+/// sessions, so that each new one does not hold the confirmed position back for another [`RETRY_PERIOD`].
 #[derive(Clone, Debug, Default)]
 pub struct FailingSince(Arc<Mutex<Option<(Timestamp, Instant)>>>);
 
@@ -41,9 +46,10 @@ pub struct FailingSince(Arc<Mutex<Option<(Timestamp, Instant)>>>);
 pub struct ReceiptWriter {
     source: PostgresConfig,
     holder: ParkingHolder,
+    /// Collects the discarded receipts until the next write of the relay's state exempts their rows.
     discarded: DiscardedReceipts,
     failing_since: FailingSince,
-    /// While receipts are discarded: the time of the next attempt.
+    /// When to attempt the next write. It is `Some` only while receipts are being discarded.
     probe_at: Option<Instant>,
     /// The latest loss, and how many more removals of parked events it can concern.
     recent_loss: Option<(ReceiptLoss, u8)>,
@@ -59,7 +65,7 @@ impl ReceiptWriter {
         Self { source, holder, discarded, failing_since, probe_at: None, recent_loss: None }
     }
 
-    /// Returns the loss if the receipts were discarded.
+    /// Stores `batches` and returns `None`, or discards them and returns the current loss.
     pub async fn write(
         &mut self,
         session: &mut RenewedSession,
@@ -67,9 +73,10 @@ impl ReceiptWriter {
     ) -> Option<ReceiptLoss> {
         if self.probe_at.is_none_or(|at| Instant::now() >= at) {
             let result = self.insert_with_retries(session, batches).await;
-            match (&result, self.probe_at) {
-                (Ok(()), Some(_)) => info!("receipts are stored again"),
-                (Err(failure), None) => {
+            let was_discarding = self.probe_at.is_some();
+            match &result {
+                Ok(()) if was_discarding => info!("receipts are stored again"),
+                Err(failure) if !was_discarding => {
                     warn!(%failure, fix = format!("`{CHECK}`"), "cannot store receipts; delivery continues, and these rows are exempt from the audit");
                 }
                 _ => {}
@@ -77,6 +84,8 @@ impl ReceiptWriter {
             let probe_at = Instant::now() + PROBE_INTERVAL.min(sabotage::max_wait());
             self.probe_at = result.is_err().then_some(probe_at);
         }
+
+        // A successful write has cleared `failing_since`, in which case there is no loss.
         let (since, _) = (*self.failing_since.0.lock())?;
         let loss = ReceiptLoss { cause: LossCause::WriteFailure, since, until: Timestamp::now() };
         self.discarded.add(loss, batches);
@@ -84,7 +93,7 @@ impl ReceiptWriter {
         Some(loss)
     }
 
-    /// An operator may delete the stored rows of skipped events, so these get receipts too.
+    /// Stores receipts for the skipped events at `places`, because an operator may delete their rows from `pgoutbox.parked`.
     pub async fn write_skipped(
         &mut self,
         session: &mut RenewedSession,
@@ -93,9 +102,8 @@ impl ReceiptWriter {
     ) -> Result<(), Failure> {
         let mut receipts = Receipts::default();
         let now = Timestamp::now();
-        for StoredIdentity { table, key, created, .. } in
-            self.identities(session.get().await?, places).await?
-        {
+        let skipped = self.identities(session.get().await?, places).await?;
+        for StoredIdentity { table, key, created, .. } in skipped {
             receipts.add_key((&table.schema, &table.table), key, created, disposition, now);
         }
         match self.write(session, receipts.batches()).await {
@@ -104,7 +112,8 @@ impl ReceiptWriter {
         }
     }
 
-    /// A parked row stands in for its event's receipt. If that may have been discarded, an exemption must replace the row.
+    /// Exempts the parked events at `places` from the audit if their receipts may have been discarded. Call it before removing
+    /// them: until then, the audit accepts their rows in `pgoutbox.parked` in place of receipts.
     pub async fn before_removal(
         &self,
         session: &SqlSession,
@@ -116,9 +125,12 @@ impl ReceiptWriter {
         }
     }
 
+    /// Counts a removal of parked events, and forgets the recent loss after [`AFFECTED_REMOVALS`] of them.
     pub fn after_removal(&mut self) {
-        self.recent_loss =
-            self.recent_loss.filter(|(_, left)| *left > 1).map(|(loss, left)| (loss, left - 1));
+        self.recent_loss = match self.recent_loss {
+            Some((loss, removals_left)) if removals_left > 1 => Some((loss, removals_left - 1)),
+            _ => None,
+        };
     }
 
     async fn insert_with_retries(
@@ -126,21 +138,23 @@ impl ReceiptWriter {
         session: &mut RenewedSession,
         batches: &[ReceiptBatch],
     ) -> Result<(), Failure> {
+        // Receipts are stored under the configured slot name, which all shards of a set share.
         let relay = self.source.sharding.set.as_deref().unwrap_or_default();
         let mut attempts = 0;
         loop {
-            let Err(failure) = async { insert(session.get().await?, relay, batches).await }.await
-            else {
+            let attempt = async { insert(session.get().await?, relay, batches).await };
+            let Err(failure) = attempt.await else {
                 *self.failing_since.0.lock() = None;
                 return Ok(());
             };
+
             session.renew_soon();
             let (_, since) =
                 *self.failing_since.0.lock().get_or_insert((Timestamp::now(), Instant::now()));
             if since.elapsed() >= RETRY_PERIOD.min(sabotage::max_wait()) {
                 return Err(failure);
             }
-            // The first failure is usually a lost connection, which the session reports.
+            // Only the third failure is logged. The first is usually a lost connection, which the SQL session reports itself.
             if attempts == 2 {
                 warn!(%failure, fix = format!("`{CHECK}`"), "retrying a write of receipts; the position waits for up to 60 s");
             }
@@ -149,25 +163,27 @@ impl ReceiptWriter {
         }
     }
 
+    /// Stores an exemption for the outbox rows of the parked events at `places`, which it identifies by their creation times.
     async fn exempt_parked(
         &self,
         session: &SqlSession,
         loss: ReceiptLoss,
         places: &[Place],
     ) -> Result<(), Failure> {
-        let mut tables: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut times_by_table: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for event in self.identities(session, places).await? {
             // A row without a creation time needs no receipt.
             if let Some(time) = event.created {
-                tables.entry(event.table).or_default().push(time);
+                times_by_table.entry(event.table).or_default().push(time);
             }
         }
-        if tables.is_empty() {
+        if times_by_table.is_empty() {
             return Ok(());
         }
+
         let now = current_horizon(session).await?;
         amend(session, &self.holder.slot, self.holder.epoch, |state| {
-            for (name, times) in &tables {
+            for (name, times) in &times_by_table {
                 for oid in entries_named(state, name) {
                     state.exempt_parked(oid, loss, now, times);
                 }
@@ -176,14 +192,15 @@ impl ReceiptWriter {
         .await
     }
 
+    /// Reads the table, receipt key and creation time of the parked events at `places`.
     async fn identities(
         &self,
         session: &SqlSession,
         places: &[Place],
     ) -> Result<Vec<StoredIdentity>, Failure> {
         let slots = std::slice::from_ref(&self.holder.slot);
-        stored_identities(session, slots, Some(places), |it| {
-            self.source.kind(&it.schema, &it.table)
+        stored_identities(session, slots, Some(places), |name| {
+            self.source.kind(&name.schema, &name.table)
         })
         .await
     }
