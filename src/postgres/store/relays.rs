@@ -1,4 +1,9 @@
-//! Questions about all relays of a database.
+//! Answers questions about the stored state of any relay in the database, for commands, checks and retention: which tables
+//! and publications relays read, whether two of them conflict, and what dropping one would delete.
+//!
+//! A relay has two rows in `pgoutbox.relay`. The one named after its slot has the `epoch`, which every takeover increments.
+//! The other, `<slot>/state`, has the *registry* in its column `resend`: a JSON document with one *entry* per table.
+//! State is *trusted* if it was written in this database. That from a restored dump is not, and its OIDs mean nothing.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -19,12 +24,14 @@ SELECT schema.nspname AS schema, class.relname AS table
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE class.oid = ANY ($1::bigint[]::oid[])";
 
-/// Changes when a relay is added, starts a session, is recovered or registers a table; not when it merely advances.
+/// An SQL expression that combines the epoch and registry of all relays. It changes when a relay is added, starts a session,
+/// is recovered or registers a table, but not when one merely advances.
 const REVISION: &str = "\
 (SELECT string_agg(concat(slot, ':', CASE WHEN slot LIKE '%/state' THEN hashtextextended(resend::text, 0) ELSE epoch END), ',' ORDER BY slot)
  FROM pgoutbox.relay)";
 
-/// An SQL condition that holds as long as no relay can have lost progress. Read it before the relays' state.
+/// Returns an SQL condition that holds only as long as no processed row can have become unprocessed for any relay.
+/// Call this before reading the state that the condition is meant to guard.
 pub async fn unchanged(session: &SqlSession) -> Result<String, Failure> {
     let row = session
         .query_one("reading `pgoutbox.relay`", &format!("SELECT coalesce({REVISION}, '')"), &[])
@@ -32,49 +39,54 @@ pub async fn unchanged(session: &SqlSession) -> Result<String, Failure> {
     Ok(format!("{REVISION} = {}", literal(row.get(0))))
 }
 
-/// The failure to report if a relay other than `slot` polls rows of `table` by this status column.
+/// Returns the failure to report if a relay other than `slot` polls rows of `table` by the same status column.
 ///
-/// Different row filters are taken to be disjoint.
+/// `filter` is this relay's row filter. Different filters are taken to be disjoint, unless either relay is a shard.
 pub fn mark_conflict(
     relays: &[Stored],
     slot: &str,
     table: &Table,
     filter: Option<&String>,
-    mark: &Mark,
+    status_column: &Mark,
 ) -> Option<Failure> {
     let competes = |entry: &Entry| {
-        let is_disjoint = entry.key.is_none()
-            && table.shard_key.is_none()
+        let is_sharded = entry.key.is_some() || table.shard_key.is_some();
+        let is_disjoint = !is_sharded
             && entry.filter.as_ref().zip(filter).is_some_and(|(theirs, ours)| theirs != ours);
-        entry.mark.as_ref().is_some_and(|it| it.column == mark.column) && !is_disjoint
+        entry.mark.as_ref().is_some_and(|it| it.column == status_column.column) && !is_disjoint
     };
-    let polls = |relay: &&Stored| relay.entry(table).is_some_and(competes);
+    let polls_same_rows = |relay: &&Stored| relay.entry(table).is_some_and(competes);
+
     // The shards of a set divide the rows, and `reshard` runs only one set at a time.
     let set = relays.iter().find(|it| it.row.slot == slot).map_or(slot, Stored::set);
-    let other = relays.iter().filter(|relay| relay.set() != set).find(polls);
-    let other = other.filter(|_| !sabotage::active(Fault::ShareMark))?.set();
-    let own = format!("{set}_sent_at");
+    let other = relays.iter().filter(|relay| relay.set() != set).find(polls_same_rows)?.set();
+    if sabotage::active(Fault::ShareMark) {
+        return None;
+    }
+
+    let suggested_column = format!("{set}_sent_at");
     let failure = Failure::fixable(format!(
         "relay `{other}` polls table `{}` by status column `{}`, so each relay would miss the rows that the other marks",
-        table.name, mark.column
+        table.name, status_column.column
     ));
     Some(failure.fix(format!(
-        "`ALTER TABLE {} ADD COLUMN {} timestamptz`, and set `mark: {own}` for this table; or remove the other relay: `{}`",
+        "`ALTER TABLE {} ADD COLUMN {} timestamptz`, and set `mark: {suggested_column}` for this table; or remove the other relay: `{}`",
         table.name.sql(),
-        escape_identifier(&own),
+        escape_identifier(&suggested_column),
         DROP.with(["--slot", other])
     )))
 }
 
-/// The failure for a configured table that does not exist, with its new name if a relay has read it.
+/// Builds the failure for a configured table that does not exist. It suggests the table's new name if it was renamed, or
+/// else a name that differs only in case. `Err` means that a lookup failed.
 pub async fn missing_table(session: &SqlSession, name: &TableName) -> Result<Failure, Failure> {
     const OTHER_CASE: &str = "\
         SELECT format('%I.%I', nspname, relname)
         FROM pg_class JOIN pg_namespace AS schema ON schema.oid = relnamespace
         WHERE lower(nspname) = lower($1::text) AND lower(relname) = lower($2::text)
           AND relkind IN ('r', 'p') LIMIT 1";
-    if let Some(now) = renamed(session, name).await? {
-        return Ok(publication::no_table(name, Some(now)));
+    if let Some(new_name) = renamed(session, name).await? {
+        return Ok(publication::no_table(name, Some(new_name)));
     }
     let similar = session
         .query_opt("looking for the table", OTHER_CASE, &[&name.schema, &name.table])
@@ -82,11 +94,11 @@ pub async fn missing_table(session: &SqlSession, name: &TableName) -> Result<Fai
     Ok(match similar.map(|row| row.get::<_, String>(0)) {
         Some(similar) => Failure::fixable(format!("table `{name}` does not exist"))
             .fix(format!("names are case-sensitive: list `{similar}` in `source.postgres.tables`")),
-        None => publication::no_table(name, None),
+        None => publication::no_table(name, /* new name */ None),
     })
 }
 
-/// The current name of the table that a relay has read as `name`.
+/// Returns the current name of the table that some relay has recorded as `name`, if it still exists.
 pub async fn renamed(session: &SqlSession, name: &TableName) -> Result<Option<TableName>, Failure> {
     // The state may be unreadable, which is reported elsewhere.
     let relays = Stored::all(session).await.unwrap_or_default();
@@ -95,20 +107,20 @@ pub async fn renamed(session: &SqlSession, name: &TableName) -> Result<Option<Ta
     Ok(names(session, &oids).await?.pop())
 }
 
-/// Adds the new names to the gaps of missing tables.
+/// Replaces each failure in `coverage` that reports a missing table with the more helpful [`missing_table_failure`].
 pub async fn explain_missing(session: &SqlSession, coverage: &mut Coverage) -> Result<(), Failure> {
     for (index, name) in &coverage.missing {
-        if let Some(gap) = coverage.gaps.get_mut(*index) {
-            *gap = missing_table(session, name).await?;
+        if let Some(failure) = coverage.gaps.get_mut(*index) {
+            *failure = missing_table(session, name).await?;
         }
     }
     Ok(())
 }
 
-/// The current names of the tables that a relay has read or would read.
+/// Returns the current names of the tables that a relay has read, or that its stored names and patterns select.
 pub async fn tables_of(session: &SqlSession, relay: &Stored) -> Result<Vec<TableName>, Failure> {
     let mut tables = names(session, &relay.oids()).await?;
-    for registry in relay.documents.iter().map(|state| &state.registry) {
+    if let Some(registry) = relay.documents.as_ref().map(|state| &state.registry) {
         tables.extend(registry.names.iter().cloned());
         for (schema, table) in &registry.patterns {
             tables.extend(publication::matching(session, schema, table).await?);
@@ -117,7 +129,9 @@ pub async fn tables_of(session: &SqlSession, relay: &Stored) -> Result<Vec<Table
     Ok(tables)
 }
 
-/// How many rows of a table in `pgoutbox` belong to the relay `slot` and to relays that are not `leaving`, and the statement that deletes the former.
+/// Plans the removal of the relay `slot` from `pgoutbox.<table>`. `leaving` has the slots of all relays being dropped.
+///
+/// Returns the number of this relay's rows, the number of rows of relays that stay, and the `DELETE` for this relay's rows.
 pub async fn removal(
     session: &SqlSession,
     table: &str,
@@ -132,12 +146,18 @@ pub async fn removal(
     let row =
         session.query_one(&format!("counting the rows of `pgoutbox.{table}`"), &sql, &[]).await?;
     let count = |column: usize| row.get::<_, i64>(column).unsigned_abs();
-    let lists =
+
+    // `pgoutbox.relay` also has each set's list of incomplete keys, which is deleted with the set's last member.
+    let is_orphaned_list =
         if table == "relay" { incomplete::is_orphaned(&is_own) } else { "false".to_owned() };
-    Ok((count(0), count(1), format!("DELETE FROM pgoutbox.{table} WHERE {is_own} OR {lists}")))
+    Ok((
+        count(0),
+        count(1),
+        format!("DELETE FROM pgoutbox.{table} WHERE {is_own} OR {is_orphaned_list}"),
+    ))
 }
 
-/// How many events of the relay `slot` are stored and not skipped.
+/// Counts the events that the relay `slot` has in `pgoutbox.parked`, other than those whose state (`fate`) is skipped.
 pub async fn undelivered_events(session: &SqlSession, slot: &str) -> Result<u64, Failure> {
     let sql = "SELECT count(*) FROM pgoutbox.parked WHERE slot = $1 AND fate <> 'skipped'";
     Ok(session
@@ -147,7 +167,7 @@ pub async fn undelivered_events(session: &SqlSession, slot: &str) -> Result<u64,
         .unsigned_abs())
 }
 
-/// The position of the last skipped event of the relay `slot`; zero if it has none.
+/// Returns the position of the last skipped event of the relay `slot`, or zero if it has none.
 pub async fn last_skipped(session: &SqlSession, slot: &str) -> Result<Lsn, Failure> {
     let sql = "SELECT commit_lsn FROM pgoutbox.parked WHERE slot = $1 AND fate = 'skipped' ORDER BY commit_lsn DESC LIMIT 1";
     #[derive(serde::Deserialize)]
@@ -158,7 +178,8 @@ pub async fn last_skipped(session: &SqlSession, slot: &str) -> Result<Lsn, Failu
     Ok(last.map_or(Lsn::ZERO, |row| row.commit_lsn))
 }
 
-/// When the streaming relay `slot` last published an event, if that was within the last hour.
+/// Returns the time up to which the relay `slot` has processed rows, if that is within the last hour. Returns `None` for a
+/// polling relay, which is one whose column `polled` is set.
 pub async fn published_lately(session: &SqlSession, slot: &str) -> Result<Option<String>, Failure> {
     let sql = "SELECT published_at::text FROM pgoutbox.relay
                WHERE slot = $1 AND polled IS NULL AND published_at > greatest(now() - interval '1 hour', created_at)";
@@ -168,23 +189,24 @@ pub async fn published_lately(session: &SqlSession, slot: &str) -> Result<Option
         .map(|row| row.get(0)))
 }
 
-/// The current names of the tables with these OIDs.
+/// Returns the current names of the tables with these OIDs.
 async fn names(session: &SqlSession, oids: &[u32]) -> Result<Vec<TableName>, Failure> {
     let oids: Vec<i64> = oids.iter().copied().map(i64::from).collect();
     session.read("looking up table names", NAMES, &[&oids]).await
 }
 
 impl Stored {
+    /// Returns the relay's membership in a set of shards, or `None` if it has never been sharded.
     pub fn membership(&self) -> Option<&Membership> {
         self.documents.as_ref()?.registry.shard.as_ref()
     }
 
-    /// The `slot` of its configuration, which all shards of a set have in common.
+    /// Returns the slot name in the relay's configuration, which all shards of a set have in common.
     pub fn set(&self) -> &str {
         self.membership().map_or(&self.row.slot, |it| &it.set)
     }
 
-    /// Its entry for `table`. A copy of the database keeps only the names.
+    /// Returns the relay's entry for `table`. It is found by OID, or by name if the state is not trusted.
     pub fn entry(&self, table: &Table) -> Option<&Entry> {
         let tables = &self.documents.as_ref()?.registry.tables;
         match self.is_trusted {
@@ -193,7 +215,7 @@ impl Stored {
         }
     }
 
-    /// The OID and the stored name of each table that the relay is known to read.
+    /// Returns the OID and the stored name of each table that the relay is known to read.
     pub fn tables(&self) -> Vec<(u32, TableName)> {
         if let Some(state) = self.current() {
             return state
@@ -203,14 +225,16 @@ impl Stored {
                 .map(|(oid, entry)| (*oid, entry.name.clone()))
                 .collect();
         }
-        let named = |(name, oid): (&str, u32)| {
+
+        // An earlier release wrote the state last, and lists its tables in the relay's first row.
+        let parse_name = |(name, oid): (&str, u32)| {
             let (schema, table) = name.split_once('.')?;
             Some((oid, TableName { schema: schema.to_owned(), table: table.to_owned() }))
         };
-        self.row.streamed().filter_map(named).collect()
+        self.row.streamed().filter_map(parse_name).collect()
     }
 
-    /// The publication that the relay reads, if that is recorded.
+    /// Returns the name of the publication that the relay reads, if that is recorded.
     pub async fn publication(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         if let Some(state) = self.current() {
             return Ok(Some(state.registry.publication.clone()));
@@ -220,20 +244,20 @@ impl Stored {
         Ok(session.query_opt("looking up a publication", sql, &[&oid]).await?.map(|row| row.get(0)))
     }
 
-    /// Whether a slot of the relay's name can be its own. A polling relay merely shares the name.
+    /// Whether a slot with the relay's name can belong to it. A polling relay usually has none, so it would be another client's.
     pub fn may_own_slot(&self) -> bool {
         self.current().is_none_or(|state| {
             state.checkpoint.source == Source::Slot || state.checkpoint.owns_slot
         })
     }
 
-    /// The transaction that last wrote the checkpoint.
+    /// Returns the ID of the transaction that last wrote the row `<slot>/state`, if that exists.
     pub fn writer(&self) -> Option<u64> {
         self.writer.map(i64::unsigned_abs)
     }
 }
 
-/// Another relay that streams `publication`, if the relay `slot` is new.
+/// Returns the slot of another relay that streams `publication`. Returns `None` if the relay `slot` already has state.
 pub async fn other_reader(
     session: &SqlSession,
     slot: &str,
@@ -242,11 +266,10 @@ pub async fn other_reader(
     if Stored::read(session, slot).await?.is_some() {
         return Ok(None);
     }
-    for relay in Stored::all(session)
-        .await?
-        .iter()
-        .filter(|it| it.source() == Source::Slot && it.row.has_slot())
-    {
+    let relays = Stored::all(session).await?;
+    let streaming_relays =
+        relays.iter().filter(|relay| relay.source() == Source::Slot && relay.row.has_slot());
+    for relay in streaming_relays {
         if !relay.tables().is_empty()
             && relay.publication(session).await?.as_deref() == Some(publication)
         {

@@ -1,4 +1,10 @@
-//! A `resend` request and its progress, stored in the relay's row.
+//! Stores a resend request and its progress, together called a *job*, as JSON in the column `resend` of the relay's row in
+//! `pgoutbox.relay`. The command `resend` submits or cancels the job, and the relay saves its progress. A relay has at most
+//! one job that is *open*, which means that it has not ended.
+//!
+//! A job resends one table after another. It orders the rows by `key`, a hash of the ordering key, and then by `place`, a row's
+//! position within that key. Its progress has two bounds: all rows up to the `cursor` have been sent, and `started` is the last
+//! key of which any event may have been sent.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +27,7 @@ use crate::routing::ResendTarget;
 
 const DOING: &str = "writing to `pgoutbox.relay`";
 
-/// Which events are meant. Whatever is given must hold; without anything it is all.
+/// Selects the events to resend. An event must meet every condition that is set, so an empty filter selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendFilter {
     pub ids: Vec<String>,
@@ -29,18 +35,19 @@ pub struct ResendFilter {
     pub key: Option<String>,
     pub event_type: Option<String>,
     pub aggregate_type: Option<String>,
-    /// Written at this time or later, and before that one.
+    /// Selects the rows written at or after this time.
     pub since: Option<Timestamp>,
+    /// Selects the rows written before this time.
     pub until: Option<Timestamp>,
-    /// With or without its schema.
+    /// A table's name, with or without its schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
-    /// Narrows `ids`, which is all that earlier releases read.
+    /// Narrows `ids` down to exact rows. Earlier releases ignore this field, so `ids` lists their IDs too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<Vec<SelectedRow>>,
 }
 
-/// One row, among others with the same ID.
+/// Identifies one outbox row, even if others have the same ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SelectedRow {
     pub table: String,
@@ -48,20 +55,23 @@ pub struct SelectedRow {
     pub created_at: Option<Timestamp>,
 }
 
-/// A request as it is kept.
+/// A resend request and its progress, as they are stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendJob {
     pub filter: ResendFilter,
-    /// Not what follows them in their keys.
+    /// Whether to resend only the selected events (`--only`), without the later events of their keys.
     pub only: bool,
+    /// Where to send the events, or `None` to follow the routes.
     pub to: Option<ResendTarget>,
-    /// Most events a second.
+    /// The maximum number of events per second, if there is a limit.
     pub rate: Option<usize>,
+    /// When the resend was requested. This also distinguishes the job from a later one.
     pub asked_at: Timestamp,
-    /// Where the WAL was then. It stands in for the events' own positions, which are not known any more.
+    /// The WAL position at the time of the request. It stands in for the events' own positions, which are no longer known.
     pub lsn: Lsn,
-    /// How many there were then.
+    /// The number of events to resend, as counted at the time of the request.
     pub events: u64,
+    /// The number of ordering keys among those events.
     pub keys: u64,
     #[serde(default)]
     pub is_canceled: bool,
@@ -71,66 +81,73 @@ pub struct ResendJob {
     pub layout: Option<ResendLayout>,
 }
 
-/// What a job's cursor refers to. Earlier releases preserve it without updating it.
+/// The table, routes and unfinished key that a job's cursor refers to, so that a resumed job can detect changes to them.
+/// Earlier releases preserve the layout without updating it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResendLayout {
-    /// The progress for which it was written.
+    /// The job's `cursor` when this layout was written.
     pub cursor: Option<ResendCursor>,
+    /// The job's `started` when this layout was written, as a table name and a key hash.
     pub started: Option<(String, i64)>,
-    /// An earlier release wrote `started`, so further keys may have begun.
+    /// Whether an earlier release wrote `started`, in which case events of later keys may have been sent too.
     pub is_lagging: bool,
-    /// The table of the cursor, until it is complete.
+    /// The table that is being resent, or `None` once it is complete.
     pub table: Option<TableLayout>,
-    /// A hash of each of its routes, in order.
+    /// A hash of each of that table's routes, in order.
     pub routes: Vec<u32>,
-    /// The keys up to this one began under other routes.
+    /// If the routes have changed, the hash of the last key whose resend began under the previous ones.
     pub rerouted: Option<i64>,
     /// The database in which the OIDs are valid.
     pub database: String,
+    /// The OIDs of the tables that the job has finished.
     pub completed_tables: BTreeSet<u32>,
-    /// The rejected rows beyond the cursor, which a deduplicating receiver must not get later.
+    /// The rejected rows beyond the cursor, which a resumed job must not send again. A receiver that deduplicates could accept
+    /// such a row but discard the key's later events, and so end on an old event.
     pub rejected: BTreeSet<RejectedRow>,
-    /// The cursor's key while it is unfinished, and what it lacks before the cursor.
+    /// The ordering key at the cursor, while it is unfinished.
     pub key: Option<IncompleteKey>,
+    /// The events of that key before the cursor that a destination has not acknowledged.
     pub missing: Vec<MissingEvents>,
 }
 
+/// A row whose event was rejected during the resend.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RejectedRow {
     pub key: i64,
     pub place: i64,
     pub id: String,
-    /// Its route drops or dead-letters it.
+    /// Whether its route drops or dead-letters a rejected event.
     pub is_discarded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableLayout {
     pub oid: u32,
-    /// When the job reached the table. The job's filter may use this name.
+    /// The name that the table had when the job reached it. The job's filter may still use this name after a rename.
     pub name: TableName,
-    /// The SQL expressions for a row's key and place.
+    /// The SQL expressions for a row's key and place. The cursor is valid only while they stay the same.
     pub signature: String,
 }
 
 impl SelectedRow {
-    /// An SQL condition for those of `rows` that are in `table`.
+    /// Returns an SQL condition for those of `rows` that are in `table`.
     pub fn condition(rows: &[Self], table: &Table) -> String {
         let name = table.name.to_string();
-        let column = table.creation_time();
-        let own = rows.iter().filter(|it| it.table == name);
+        let time_column = table.creation_time();
+        let table_rows = rows.iter().filter(|it| it.table == name);
         let time = |row: &Self| row.created_at.map_or("NULL".to_owned(), |it| format!("'{it}'"));
-        let values: Vec<_> =
-            own.map(|it| format!("({}, {}::timestamptz)", literal(&it.id), time(it))).collect();
+        let values: Vec<_> = table_rows
+            .map(|row| format!("({}, {}::timestamptz)", literal(&row.id), time(row)))
+            .collect();
         if values.is_empty() {
             return "false".to_owned();
         }
-        // An unknown time on either side makes the comparison NULL.
+        // An unknown time on either side makes the comparison NULL, so such a row is selected by its ID alone.
         format!(
             "((concat({}), {}::timestamptz) IN (VALUES {})) IS NOT FALSE",
             escape_identifier(&table.id),
-            column.map_or("NULL".to_owned(), |it| it.sql),
+            time_column.map_or("NULL".to_owned(), |it| it.sql),
             values.join(", ")
         )
     }
@@ -141,22 +158,26 @@ impl ResendJob {
         self.progress.ended_at.is_none()
     }
 
-    /// The layout, unless an earlier release has advanced the job since it was written.
+    /// Returns the layout, unless an earlier release has advanced the job since it was written.
     pub fn current_layout(&self) -> Option<&ResendLayout> {
         self.layout
             .as_ref()
             .filter(|it| it.cursor == self.progress.cursor && it.started == self.progress.started)
     }
 
-    /// Whether a key after the cursor may have received some of its events.
+    /// Whether a key at or after the cursor may have received only some of its events.
     pub fn has_open_range(&self) -> bool {
         let ResendProgress { cursor, started, .. } = &self.progress;
-        let started = started.as_ref().map(|(table, key)| (table, *key));
-        cursor.as_ref().is_some_and(|it| it.place < i64::MAX)
-            || started > cursor.as_ref().map(|it| (&it.table, it.key))
+        let Some(cursor) = cursor else { return started.is_some() };
+        // The cursor's place is `i64::MAX` once its key is complete.
+        let is_within_key = cursor.place < i64::MAX;
+        let has_started_later_key = started
+            .as_ref()
+            .is_some_and(|(table, key)| (table, *key) > (&cursor.table, cursor.key));
+        is_within_key || has_started_later_key
     }
 
-    /// The entry that records all of `table` as left incomplete by this job.
+    /// Returns the entry for the list of incomplete keys which says that this job may have left any key of `table` incomplete.
     pub fn table_entry(
         &self,
         table: &TableLayout,
@@ -176,7 +197,7 @@ impl ResendJob {
         }
     }
 
-    /// The totals of two shards' jobs, which end with the later one.
+    /// Sums the jobs of two shards for reporting. The result has ended only if both have.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         let progress = self.progress.merge(other.progress);
@@ -186,11 +207,11 @@ impl ResendJob {
     }
 }
 
-/// What was asked for last.
+/// Reads the relay's latest job, whether or not it has ended.
 pub async fn read(session: &SqlSession, slot: &str) -> Result<Option<ResendJob>, Failure> {
-    let doing = "reading `pgoutbox.relay`";
+    let context = "reading `pgoutbox.relay`";
     let sql = "SELECT resend::text FROM pgoutbox.relay WHERE slot = $1 AND resend IS NOT NULL";
-    let Some(row) = session.query_opt(doing, sql, &[&slot]).await? else { return Ok(None) };
+    let Some(row) = session.query_opt(context, sql, &[&slot]).await? else { return Ok(None) };
     parse(row.get(0)).map(Some)
 }
 
@@ -204,30 +225,33 @@ fn json(value: &impl Serialize) -> Result<String, Failure> {
     serde_json::to_string(value).map_err(|error| Failure::definite(DOING).cause(error))
 }
 
-/// Stores all jobs, or none and returns the slot of a relay that does not take its job.
+/// Submits each job to the relay with the given slot, in one transaction, and returns `None`. If one of the relays still has
+/// an open job, it submits nothing and returns that relay's slot.
 pub async fn ask_all<'a>(
     session: &SqlSession,
     jobs: &'a [(String, ResendJob)],
 ) -> Result<Option<&'a str>, Failure> {
-    session.begin(DOING, Limits::INHERITED, "").await?;
+    session.begin(DOING, Limits::INHERITED, /* no initial statement */ "").await?;
     for (slot, job) in jobs {
         if !ask(session, slot, job).await? {
-            return session.rollback(DOING).await.map(|()| Some(&**slot));
+            session.rollback(DOING).await?;
+            return Ok(Some(&**slot));
         }
     }
-    session.commit(DOING).await.map(|()| None)
+    session.commit(DOING).await?;
+    Ok(None)
 }
 
-/// Leaves a request for the relay; `false` if an earlier one is not done yet.
+/// Stores a new job for the relay. Returns `false` if its previous job is still open.
 async fn ask(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
-    // A commit that waited for a missing standby would keep the relay's row locked.
+    // The commit is local, because one that waited for an unavailable standby would keep the relay's row locked.
     let sql = "UPDATE pgoutbox.relay SET resend = $2::text::jsonb
                WHERE slot = $1 AND (resend IS NULL OR resend ->> 'ended_at' IS NOT NULL)
                RETURNING set_config('synchronous_commit', 'local', true)";
     Ok(session.query_opt(DOING, sql, &[&slot, &json(job)?]).await?.is_some())
 }
 
-/// Has the relay end it once the last key that it has begun is whole; `false` if there is nothing to end.
+/// Asks the relay to end its job as soon as the keys that it has started are complete. Returns `false` if no job is open.
 pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     // The commit must not wait for a missing standby, which may be the reason for the cancellation.
     let sql = "UPDATE pgoutbox.relay SET resend = resend || '{\"is_canceled\": true}'
@@ -236,7 +260,8 @@ pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     Ok(session.query_opt(DOING, sql, &[&slot]).await?.is_some())
 }
 
-/// Stores the progress of `job` unless it has ended or was replaced. The caller has locked the row.
+/// Stores the progress of `job` unless it has ended or was replaced, and returns the state that the stored job had.
+/// The caller must have locked the relay's row.
 pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<JobState, Failure> {
     let sql = "UPDATE pgoutbox.relay SET resend = resend || $2::text::jsonb || jsonb_build_object('layout', $3::text::jsonb)
                WHERE slot = $1 AND resend ->> 'ended_at' IS NULL AND resend -> 'asked_at' = $4::text::jsonb
@@ -251,7 +276,8 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
     Ok(JobState::of(saved.map(|row| row.get(0))))
 }
 
-/// The same with edits of the incomplete keys, in one transaction that requires the session's epoch. After a failure, drop the session.
+/// Saves `job`, if one is given, and applies `edits` to the incomplete keys of `set`, in one transaction. Fails if `holder`
+/// no longer owns the relay. After a failure, drop the SQL session to roll back.
 pub async fn save_fenced(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -259,38 +285,47 @@ pub async fn save_fenced(
     job: Option<&ResendJob>,
     edits: &[IncompleteEdit],
 ) -> Result<JobState, Failure> {
-    let edit = Edit::begin(session, &holder.slot).await?;
-    if session
-        .query_opt(DOING, &format!("SELECT WHERE {}", holder.has_epoch()), &[])
-        .await?
-        .is_none()
-    {
+    let transaction = Edit::begin(session, &holder.slot).await?;
+    let ownership_check = format!("SELECT WHERE {}", holder.has_epoch());
+    let is_owner = session.query_opt(DOING, &ownership_check, &[]).await?.is_some();
+    if !is_owner {
         return Err(Failure::transient("another relay holds the slot").code(OTHER_HOLDER));
     }
+
     let state = match job {
         Some(job) => save(session, &holder.slot, job).await?,
         None => JobState::Ended,
     };
     incomplete::edit(session, set, edits).await?;
-    edit.end().await.map(|()| state)
+    transaction.end().await?;
+    Ok(state)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobState {
     Open,
+    /// An operator has canceled the job, but the relay has not ended it yet.
     Canceled,
+    /// The job has ended, or another has replaced it.
     Ended,
 }
 
 impl JobState {
-    /// `None` if the job is not open.
+    /// Converts the `is_canceled` flag of an open job. `None` means that no open job was found.
     pub fn of(is_canceled: Option<bool>) -> Self {
-        is_canceled.map_or(Self::Ended, |it| if it { Self::Canceled } else { Self::Open })
+        match is_canceled {
+            Some(false) => Self::Open,
+            Some(true) => Self::Canceled,
+            None => Self::Ended,
+        }
     }
 }
 
-/// An SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.
+/// Returns an SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.
+/// A job with `--only` does not count, because it need not complete its keys.
 pub fn is_resending(table: &Table) -> String {
+    // The rows named `…/state` use the column `resend` for other data. `started` is stored as `[table, key]`, and its key is
+    // `i64::MIN` until an event may have been sent. The job's table is compared both by name and by OID.
     format!(
         "EXISTS (SELECT FROM pgoutbox.relay AS job
                  WHERE CASE WHEN job.slot LIKE '%/state' THEN false

@@ -1,9 +1,9 @@
-//! Which state tables exist.
+//! Checks whether `pgoutbox.relay` and `pgoutbox.parked` exist and have all their columns, or need `pgoutbox init`.
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// The relay's own tables, with the columns that their first release lacked.
+/// The name of each table, and the columns that later releases added. Only the existence of these columns is checked here.
 pub const TABLES: [(&str, &[&str]); 2] = [
     (
         "relay",
@@ -24,6 +24,7 @@ pub const TABLES: [(&str, &[&str]); 2] = [
     ("parked", &[]),
 ];
 
+/// Selects those of the columns `$1` that the table `pgoutbox.$2` lacks. It returns no row if the table does not exist.
 const LACKING: &str = "\
 SELECT ARRAY(
     SELECT name FROM unnest($1::text[]) AS name
@@ -33,33 +34,34 @@ SELECT ARRAY(
 FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
 WHERE nspname = 'pgoutbox' AND relname = $2";
 
-/// What one of the relay's tables needs before it can be used.
+/// Whether one of the relay's tables can be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableState {
     Ready,
     Missing,
-    /// These columns: it is of an earlier release.
+    /// An earlier release created the table, and it lacks these columns.
     Lacks(Vec<String>),
 }
 
-/// Looks whether these tables are there and have every column.
+/// Returns the name and state of each of the [`TABLES`].
 pub async fn table_states(
     session: &SqlSession,
 ) -> Result<[(&'static str, TableState); TABLES.len()], Failure> {
     let mut states = TABLES.map(|(name, _)| (name, TableState::Missing));
-    for ((name, state), (_, added)) in states.iter_mut().zip(TABLES) {
-        *state = table_state(session, name, added).await?;
+    for ((name, state), (_, added_columns)) in states.iter_mut().zip(TABLES) {
+        *state = table_state(session, name, added_columns).await?;
     }
     Ok(states)
 }
 
+/// Checks that the table `pgoutbox.<name>` exists and has the `required_columns`.
 pub(super) async fn table_state(
     session: &SqlSession,
     name: &str,
-    added: &[&str],
+    required_columns: &[&str],
 ) -> Result<TableState, Failure> {
-    let doing = format!("checking for `pgoutbox.{name}`");
-    let Some(row) = session.query_opt(&doing, LACKING, &[&added, &name]).await? else {
+    let context = format!("checking for `pgoutbox.{name}`");
+    let Some(row) = session.query_opt(&context, LACKING, &[&required_columns, &name]).await? else {
         return Ok(TableState::Missing);
     };
     let lacking: Vec<String> = row.get(0);

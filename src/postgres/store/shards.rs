@@ -1,4 +1,9 @@
-//! Keeps a set of shards whole: every row has exactly one shard, and only one shard count is active (docs/scaling.md).
+//! Checks a shard's configuration against the stored state of its set, so that every row belongs to exactly one shard
+//! (docs/scaling.md). The submodules implement `reshard`.
+//!
+//! All shards must agree on their number, which the configuration and the state call `of`, and on each table's *shard key*:
+//! the column and hash function that assign a row to a shard. `reshard` creates *pending* shards with another count, which do
+//! not run until they replace the current ones.
 
 mod transition;
 mod handover;
@@ -17,26 +22,34 @@ use crate::primitives::advice::{INIT, RESHARD};
 use crate::primitives::failure::Failure;
 
 /// Fails if the configuration would divide the rows differently than the stored set, or cannot divide them.
+/// Returns the stored members of the set.
 pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Members, Failure> {
     let members = verify_count(session, source).await?;
     if source.sharding.is_split() {
-        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let catalog = Catalog::read(session, source, /* no other table OIDs */ Vec::new()).await?;
         let relays = if members.0.is_empty() { Vec::new() } else { Stored::all(session).await? };
         let is_peer = |relay: &&Stored| {
             Some(relay.set()) == source.sharding.set.as_deref()
-                && relay.membership().is_some_and(|it| it.of == source.sharding.own.of)
+                && relay
+                    .membership()
+                    .is_some_and(|membership| membership.of == source.sharding.own.of)
         };
+
         for table in catalog.tables.values() {
-            // An unusable tenant keeps no relay from starting, but without a key it cannot be published either.
-            if table.is_named || members.get(source.sharding.own).is_none() {
-                table.shard_key.clone().transpose()?;
+            // A table without a usable shard key is an error if the configuration names it. One that only matches a pattern must not
+            // keep an existing shard from starting, but a new shard could not add it to its publication.
+            let is_new_shard = members.get(source.sharding.own).is_none();
+            if (table.is_named || is_new_shard)
+                && let Some(Err(failure)) = &table.shard_key
+            {
+                return Err(failure.clone());
             }
+
             for peer in relays.iter().filter(is_peer) {
                 let key = peer.entry(table).and_then(|entry| entry.key.clone());
-                verify_key(
-                    table,
-                    key.map(|key| if peer.is_trusted { key } else { key.in_copy(table) }),
-                )?;
+                // Untrusted state comes from a dump, so its key must first be adapted to the restored table.
+                let key = key.map(|key| if peer.is_trusted { key } else { key.in_copy(table) });
+                verify_key(table, key)?;
             }
         }
     }
@@ -56,7 +69,7 @@ pub async fn verify_member(
     Ok(members)
 }
 
-/// Fails unless the configured count is the stored one, or that of a pending reshard.
+/// Fails unless the configured number of shards is the stored or the pending one. Returns the stored members of the set.
 pub async fn verify_count(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -70,9 +83,10 @@ pub async fn verify_count(
     let wanted = source.sharding.own.of;
     match members.count() {
         Some(stored) if stored != wanted && members.pending_count() != Some(wanted) => {
-            let by = if stored == 1 { "1 shard".to_owned() } else { format!("{stored} shards") };
+            let stored_shards =
+                if stored == 1 { "1 shard".to_owned() } else { format!("{stored} shards") };
             Err(Failure::fixable(format!(
-                "`{set}` is relayed by {by}, but this configuration has {wanted}"
+                "`{set}` is relayed by {stored_shards}, but this configuration has {wanted}"
             ))
             .fix(format!(
                 "set `source.postgres.shard: {{of: {stored}}}` and restart or reload the relay; or change the count: \
@@ -89,6 +103,7 @@ pub fn verify_keys(state: &State, catalog: &Catalog) -> Result<(), Failure> {
     catalog.tables.values().try_for_each(|table| verify_key(table, stored(table)))
 }
 
+/// Fails if the table's current shard key assigns rows differently than `stored`. It passes if either key is missing.
 fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
     let keys = table.valid_shard_key().zip(stored);
     let Some((wanted, stored)) = keys.filter(|(wanted, stored)| !stored.agrees_with(wanted)) else {
@@ -111,7 +126,8 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
     )))
 }
 
-/// The failure for a shard whose state does not exist. Unlike an ordinary relay, it never adopts a slot.
+/// Returns the failure for a shard whose state does not exist. Unlike an ordinary relay, a shard never creates its state
+/// from an existing slot.
 pub fn no_state(source: &PostgresConfig) -> Failure {
     let Shard { index, of } = source.sharding.own;
     let set = source.sharding.set.as_deref();
@@ -122,22 +138,27 @@ pub fn no_state(source: &PostgresConfig) -> Failure {
     .fix(format!("`{INIT}`"))
 }
 
-/// A set among `readers` in which some rows of `table` may belong to no stored shard.
+/// Returns the name of a set in which some rows of `table` may belong to no stored shard, so that retention must not delete
+/// them. `readers` are those of `all_relays` that read the table.
 pub fn incomplete_set<'a>(
     readers: &[&'a Stored],
-    all: &[Stored],
+    all_relays: &[Stored],
     table: &Table,
 ) -> Option<&'a str> {
-    let is_whole = |reader: &Stored| {
-        let Some(own) = reader.membership().filter(|it| it.of > 1) else { return true };
-        let key = |relay| Stored::entry(relay, table).and_then(|entry| entry.key.as_ref());
-        Shard::all(own.of).all(|shard| {
-            let peer = all.iter().find(|it| it.row.slot == shard.name_in(&own.set));
-            peer.is_some_and(|peer| {
-                readers.iter().any(|it| it.row.slot == peer.row.slot)
-                    && key(peer).zip(key(reader)).is_none_or(|(a, b)| a.agrees_with(b))
-            })
+    let has_complete_set = |reader: &Stored| {
+        let Some(membership) = reader.membership().filter(|it| it.of > 1) else { return true };
+        let shard_key = |relay| Stored::entry(relay, table).and_then(|entry| entry.key.as_ref());
+        // Every shard of the reader's set must exist, read the table, and agree on the shard key.
+        Shard::all(membership.of).all(|shard| {
+            let peer =
+                all_relays.iter().find(|relay| relay.row.slot == shard.name_in(&membership.set));
+            let Some(peer) = peer else { return false };
+            let reads_table = readers.iter().any(|relay| relay.row.slot == peer.row.slot);
+            reads_table
+                && shard_key(peer)
+                    .zip(shard_key(reader))
+                    .is_none_or(|(theirs, ours)| theirs.agrees_with(ours))
         })
     };
-    readers.iter().find(|reader| !is_whole(reader)).map(|reader| reader.set())
+    readers.iter().find(|reader| !has_complete_set(reader)).map(|reader| reader.set())
 }

@@ -1,4 +1,5 @@
-//! Counts the rows that become published without being sent, and builds the commands that send them afterwards.
+//! Tells the operator about *skipped* rows: those that become processed without being sent, such as the existing rows of a
+//! table that `init` adds. The notice counts them, and has the `recover` or `resend` commands that would send them after all.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,27 +20,32 @@ const BUDGET: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub struct SkipNotice {
+    /// Says how many rows of each table are skipped, and why.
     pub message: String,
-    /// Works once the change is stored, whether or not the relay has run since.
+    /// The commands that send the rows. They work once the skip is stored, whether or not the relay has run since.
     pub fix: String,
 }
 
 /// The skipped rows of one table.
 pub struct SkippedRows<'a> {
     table: &'a Table,
-    /// In SQL.
+    /// The SQL condition that selects the rows now.
     condition: String,
     selector: Selector,
 }
 
 /// How a later command finds the rows.
 enum Selector {
+    /// `recover` sends the whole table.
     All,
+    /// `recover` sends the rows that are unmarked in this status column, which the relay does not write.
     Unsent(Mark),
-    /// From the lowest order value on, because the relay overwrites the status column.
+    /// `recover` starts at the first skipped row, by the table's identity or serial column. The status column cannot identify
+    /// the rows, because the relay will mark them.
     FromFirst,
+    /// `recover` sends the rows committed after this snapshot.
     NotVisibleIn(PgSnapshot),
-    /// No backfill reads the marked rows of a table that is polled by its status column.
+    /// `resend` is needed, because no backfill reads the marked rows of a table that is polled by its status column.
     Resend,
 }
 
@@ -47,12 +53,15 @@ enum Selector {
 struct SkipCount {
     /// `None` if the rows could not be counted.
     rows: Option<u64>,
+    /// The rows' lowest value of the identity or serial column, or `None` unless all have one.
     first_order: Option<String>,
+    /// The rows' earliest creation time, or `None` unless all have one.
     first_time: Option<String>,
 }
 
 impl SkipNotice {
-    /// `None` if no row is skipped. `reason` continues the words "treated as already sent". Call it outside a transaction.
+    /// Counts the `skipped` rows and builds the notice, or returns `None` if there are none. `reason` is appended to the words
+    /// "treated as already sent". Call it outside a transaction, because a count may fail.
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -62,8 +71,9 @@ impl SkipNotice {
     ) -> Option<Self> {
         let began = Instant::now();
         let mut counts = Vec::new();
-        let mut backfills = BTreeMap::<_, Vec<_>>::new();
-        let mut resent = Vec::new();
+        // Tables that need the same arguments share one `recover` command.
+        let mut tables_by_arguments = BTreeMap::<_, Vec<_>>::new();
+        let mut resend_start_times = Vec::new();
         for rows in skipped {
             let found = if began.elapsed() < BUDGET { rows.measure(session).await } else { None };
             let found = found.unwrap_or_default();
@@ -74,30 +84,39 @@ impl SkipNotice {
                 found.rows.map_or("an unknown number of rows".to_owned(), |it| counted(it, "row"));
             counts.push(format!("{count} of {}", rows.table.name));
             match rows.recover_arguments(&found) {
-                Some(arguments) => backfills.entry(arguments).or_default().push(rows.table),
-                None => resent.push(found.first_time),
+                Some(arguments) => {
+                    tables_by_arguments.entry(arguments).or_default().push(rows.table);
+                }
+                None => resend_start_times.push(found.first_time),
             }
         }
-        let backfills = backfills.into_iter().map(|(mut arguments, tables)| {
+
+        let backfills = tables_by_arguments.into_iter().map(|(mut arguments, tables)| {
             if tables.len() < catalog.tables.len() {
-                arguments.extend(
-                    tables.iter().flat_map(|it| ["--table".to_owned(), it.name.to_string()]),
-                );
+                for table in tables {
+                    arguments.extend(["--table".to_owned(), table.name.to_string()]);
+                }
             }
             RECOVER.with(arguments)
         });
-        let resend =
-            resent.into_iter().min().map(|since| resend_command(catalog, since.as_deref()));
+        // One `resend` covers all tables, from the earliest time on. An unknown time is the minimum, and resends all rows.
+        let resend = resend_start_times
+            .into_iter()
+            .min()
+            .map(|since| resend_command(catalog, since.as_deref()));
+
         let shard =
             source.sharding.own.label().map(|it| format!(" --shard {it}")).unwrap_or_default();
-        let commands: Vec<_> = backfills.chain(resend).map(|it| format!("`{it}{shard}`")).collect();
+        let commands: Vec<_> =
+            backfills.chain(resend).map(|command| format!("`{command}{shard}`")).collect();
         (!counts.is_empty()).then(|| Self {
             message: format!("{}: treated as already sent{reason}", counts.join(", ")),
             fix: format!("to send them, followed by the later rows: {}", commands.join(", ")),
         })
     }
 
-    /// The same for a slot that another client has created. Which rows it still holds is unknown.
+    /// Builds the notice for a relay that adopts a slot which another client has created. It counts all existing rows, because
+    /// it is unknown which of them the slot still holds.
     pub async fn of_adopted_slot(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -118,29 +137,31 @@ impl fmt::Display for SkipNotice {
 }
 
 impl<'a> SkippedRows<'a> {
-    /// The rows of a new table that meet the SQL `condition`, unless its status column says that they were sent.
+    /// Selects the rows of a new table that meet the SQL `condition`, unless its status column says that they were sent.
     pub fn existing(table: &'a Table, condition: &str) -> Self {
-        let mark = Mark::of(table).ok().flatten();
-        let is_unsent = mark.as_ref().map_or("true".to_owned(), Mark::is_unsent);
-        let is_event = table.filter.as_deref().unwrap_or("true");
-        let selector = match mark {
-            Some(_) if table.config.mark.is_some() => Selector::FromFirst,
-            Some(mark) => Selector::Unsent(mark),
+        let status_column = Mark::of(table).ok().flatten();
+        let is_unmarked = status_column.as_ref().map_or("true".to_owned(), Mark::is_unsent);
+        let row_filter = table.filter.as_deref().unwrap_or("true");
+        let relay_marks_rows = table.config.mark.is_some();
+        let selector = match status_column {
+            Some(_) if relay_marks_rows => Selector::FromFirst,
+            Some(status_column) => Selector::Unsent(status_column),
             None => Selector::All,
         };
         Self {
             table,
-            condition: format!("({condition}) AND {is_unsent} AND ({is_event})"),
+            condition: format!("({condition}) AND {is_unmarked} AND ({row_filter})"),
             selector,
         }
     }
 
+    /// Declares that the table is polled by its status column, so that the notice suggests `resend` instead of `recover`.
     #[must_use]
     pub fn polled_by_mark(self) -> Self {
         Self { selector: Selector::Resend, ..self }
     }
 
-    /// The rows that are pending in the state `before`, and published in the state `after`.
+    /// Selects the rows that remain to be sent in the state `before`, but are processed in the state `after`.
     pub fn between(table: &'a Table, before: &State, after: &State) -> Self {
         let selector = match before.progress(table.oid).snapshot {
             _ if before.mark(table).is_some() => Selector::Resend,
@@ -151,25 +172,25 @@ impl<'a> SkippedRows<'a> {
         Self { table, condition, selector }
     }
 
-    /// `None` after a timeout, or without the privilege.
+    /// Counts the rows and finds the first. Returns `None` if the query fails, as after a timeout or without the privilege.
     async fn measure(&self, session: &SqlSession) -> Option<SkipCount> {
         let Self { table, condition, .. } = self;
-        // A NULL sorts first, and no lower bound includes it.
-        let first = |column: Option<String>| {
-            column.map_or("NULL".to_owned(), |it| {
-                format!("CASE count({it}) WHEN count(*) THEN min({it}) END")
+        // The minimum is usable only if no value is NULL, because a lower bound would exclude that row.
+        let minimum_sql = |column: Option<String>| {
+            column.map_or("NULL".to_owned(), |column| {
+                format!("CASE count({column}) WHEN count(*) THEN min({column}) END")
             })
         };
         let sql = format!(
             "SELECT count(*) AS rows, ({})::text AS first_order, ({})::text AS first_time FROM {} WHERE {condition}",
-            first(table.order_sql()),
-            first(table.created_at_sql()),
+            minimum_sql(table.order_sql()),
+            minimum_sql(table.created_at_sql()),
             table.name.sql()
         );
         session.fetch_one("counting skipped rows", Limits::COUNT, &sql).await.ok()
     }
 
-    /// `None` if `recover` cannot send the rows.
+    /// Returns the arguments with which `recover` sends the rows, or `None` if it cannot.
     fn recover_arguments(&self, found: &SkipCount) -> Option<Vec<String>> {
         let condition = match &self.selector {
             Selector::Resend => return None,
@@ -177,22 +198,31 @@ impl<'a> SkippedRows<'a> {
                 return Some(vec!["--from".to_owned(), snapshot.to_string()]);
             }
             Selector::All => None,
-            Selector::Unsent(mark) => Some(mark.is_unsent()),
+            Selector::Unsent(status_column) => Some(status_column.is_unsent()),
             Selector::FromFirst => {
                 let bound = self.table.order_sql().zip(found.first_order.as_ref());
                 bound.map(|(order, first)| format!("{order} >= {first}"))
             }
         };
-        let condition = condition.into_iter().flat_map(|it| ["--where".to_owned(), it]);
-        Some(["--all".to_owned()].into_iter().chain(condition).collect())
+        let mut arguments = vec!["--all".to_owned()];
+        if let Some(condition) = condition {
+            arguments.extend(["--where".to_owned(), condition]);
+        }
+        Some(arguments)
     }
 }
 
+/// Returns the `resend` command for the rows created from `since` on, or for all rows.
 fn resend_command(catalog: &Catalog, since: Option<&str>) -> String {
     let mut arguments = since.map_or(vec!["--all"], |time| vec!["--since", time]);
-    let is_unordered =
-        catalog.tables.values().any(|it| it.order.is_none() && it.created_at_sql().is_none());
-    arguments.extend((is_unordered && since.is_none()).then_some("--only"));
+    let is_unordered = catalog
+        .tables
+        .values()
+        .any(|table| table.order.is_none() && table.created_at_sql().is_none());
+    // `resend` normally adds the later events of each key, which requires an order. `--only` does without them.
+    if is_unordered && since.is_none() {
+        arguments.push("--only");
+    }
     arguments.push("--no-wait");
     RESEND.with(arguments)
 }

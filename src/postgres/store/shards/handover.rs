@@ -1,8 +1,11 @@
-//! Moves an outbox from one set of shards to another.
+//! Moves an outbox from one set of shards to another, as the central step of `reshard`.
 //!
-//! The new shards are *pending*: they have state and slots, but do not run. One transaction then gives them what every
-//! old shard has published, and deletes the old state. The new shards repeat what the faster old ones sent beyond that,
+//! The new shards are *pending*: they have state and slots, but do not run. One transaction then gives them the progress that
+//! all old shards have reached, and deletes the old state. The new shards repeat what the faster old ones sent beyond that,
 //! so each key is still complete and in order.
+//!
+//! A shard's state consists of a `checkpoint`, with its position and the progress that its tables share, and a `registry`,
+//! with one entry per table.
 
 use super::transition::{DOING, changed, end_reader, is_prepared, lock};
 use crate::config::{PostgresConfig, SourceMode};
@@ -15,14 +18,14 @@ use crate::primitives::advice::{CHECK, INIT, PARKED_LIST, RECOVER, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
-/// Both sets as they are stored now.
+/// The configuration and the stored state of each old and each new shard.
 pub struct Handover<'a> {
     old: Vec<(&'a PostgresConfig, View)>,
     new: Vec<(&'a PostgresConfig, View)>,
 }
 
 impl<'a> Handover<'a> {
-    /// `new` is empty before those shards exist.
+    /// Reads the state of both sets. Pass an empty `new` to check the old set before the new shards exist.
     pub async fn read(
         session: &SqlSession,
         old: &'a [PostgresConfig],
@@ -36,7 +39,7 @@ impl<'a> Handover<'a> {
         Ok(Self { old: views, new })
     }
 
-    /// Fails on what waiting does not resolve.
+    /// Fails on any problem that prevents the handover and that waiting would not resolve.
     pub fn check(&self) -> Result<(), Failure> {
         for (source, View { stored, state, catalog, .. }) in &self.old {
             let slot = &stored.row.slot;
@@ -47,24 +50,29 @@ impl<'a> Handover<'a> {
             if state.is_pending() {
                 return Err(changed());
             }
-            // `state` already has the prefixes of this configuration.
+
+            // The prefixes must come from the stored state, because in `state` this configuration has replaced them.
             let prefix = stored.current().and_then(|it| it.registry.prefixes.first());
-            if let Some(prefix) = prefix.filter(|_| source.mode == SourceMode::Wal) {
+            if let Some(prefix) = prefix
+                && source.mode == SourceMode::Wal
+            {
                 let message = format!(
                     "`{slot}` also relays logical messages with prefix `{prefix}`, which shards cannot"
                 );
                 return Err(Failure::fixable(message).fix("start a separate relay for them; once it runs, restart this one without `messages`"));
             }
-            let is_polled = source.mode == SourceMode::Table;
-            if is_polled != (state.checkpoint.source == Source::Tables)
-                || is_polled && state.checkpoint.owns_slot
-            {
+
+            let should_poll = source.mode == SourceMode::Table;
+            let reads_tables = state.checkpoint.source == Source::Tables;
+            let has_slot_to_drop = should_poll && state.checkpoint.owns_slot;
+            if should_poll != reads_tables || has_slot_to_drop {
                 let message = format!(
                     "`{slot}` is backfilling, or does not run in the configured `mode` yet"
                 );
                 return Err(Failure::fixable(message)
                     .fix("run the relay until it streams in that mode, then retry"));
             }
+
             for (oid, entry) in &state.registry.tables {
                 let name = &entry.name;
                 if !catalog.tables.contains_key(oid) {
@@ -77,8 +85,13 @@ impl<'a> Handover<'a> {
                 }
             }
         }
-        let entries =
-            self.old.iter().chain(&self.new).flat_map(|(_, it)| it.state.registry.tables.values());
+
+        // An entry with a shard key has the shard's own predicate as its filter. Any other filter is the user's.
+        let entries = self
+            .old
+            .iter()
+            .chain(&self.new)
+            .flat_map(|(_, view)| view.state.registry.tables.values());
         for entry in entries.filter(|it| it.key.is_none()) {
             let Some(filter) = &entry.filter else { continue };
             let message = format!(
@@ -91,23 +104,29 @@ impl<'a> Handover<'a> {
         Ok(())
     }
 
-    /// Why the handover cannot happen yet.
+    /// Returns why the handover has to wait for an old shard, or `None` if it can happen now.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
-        // The new slots must have everything that some old shard has not settled, and no event that was skipped.
+        // The new slots must have every event that an old shard has not settled, but must not repeat one that was skipped.
+        // So each old shard must first pass the start of all new slots, and the last skipped event.
         let starts = self.new.iter().map(|(_, view)| view.state.checkpoint.position);
-        let mut needed = starts.max().unwrap_or_default();
+        let mut required_position = starts.max().unwrap_or_default();
         for (_, view) in &self.old {
-            needed =
-                needed.max(relays::last_skipped(session, &view.stored.row.slot).await?.plus(1));
+            let last_skipped = relays::last_skipped(session, &view.stored.row.slot).await?;
+            required_position = required_position.max(last_skipped.plus(1));
         }
+
         for (_, view) in &self.old {
             let View { stored, state, catalog, .. } = view;
             let slot = &stored.row.slot;
             let streams = state.checkpoint.source == Source::Slot;
             let parked = relays::undelivered_events(session, slot).await?;
-            let gap =
-                state.registry.tables.values().find_map(|it| Some((&it.name, it.pin.as_ref()?)));
+            let pinned_table = state
+                .registry
+                .tables
+                .values()
+                .find_map(|entry| Some((&entry.name, entry.pin.as_ref()?)));
             let is_running = view.slot.as_ref().is_some_and(|it| it.holder.is_some());
+
             let obstacle = if stored.current().is_none() || !state.renames(catalog).is_empty() {
                 "must be started once with this version and configuration".to_owned()
             } else if streams && !view.has_usable_slot() {
@@ -116,16 +135,16 @@ impl<'a> Handover<'a> {
                 format!("has {}: `{PARKED_LIST}`", counted(parked, "parked or dead-lettered event"))
             } else if resend_job::read(session, slot).await?.is_some_and(|job| job.is_open()) {
                 format!("has an unfinished resend: `{RESEND}`")
-            } else if let Some((table, pin)) = gap {
+            } else if let Some((table, pin)) = pinned_table {
                 format!("has a gap in table `{table}` ({}): `{CHECK}`", pin.reason)
             } else if state.oids().into_iter().any(|oid| state.pending_repeat(oid).is_some()) {
                 format!(
                     "has not streamed past its last backfill{}",
                     if is_running { "" } else { "; start its relay" }
                 )
-            } else if streams && state.checkpoint.position < needed {
+            } else if streams && state.checkpoint.position < required_position {
                 let advice = if is_running { "" } else { "; start its relay" };
-                format!("has not delivered up to {needed}{advice}")
+                format!("has not delivered up to {required_position}{advice}")
             } else {
                 continue;
             };
@@ -134,113 +153,137 @@ impl<'a> Handover<'a> {
         Ok(None)
     }
 
-    /// Hands over in one transaction, or returns the obstacle. After a failure, drop the session.
+    /// Hands over in one transaction and returns `None`, or changes nothing and returns the [obstacle](Self::obstacle).
+    /// After a failure, drop the SQL session to roll back.
     pub async fn commit(
         session: &SqlSession,
         old: &'a [PostgresConfig],
         new: &'a [PostgresConfig],
     ) -> Result<Option<String>, Failure> {
         let all: Vec<_> = old.iter().chain(new).collect();
-        let mut edits = lock(session, &all).await?;
+        let mut locked_rows = lock(session, &all).await?;
         let handover = Self::read(session, old, new).await?;
         handover.check()?;
         if handover.new.iter().any(|(source, view)| !is_prepared(source, view)) {
             return Err(changed());
         }
         if let Some(obstacle) = handover.obstacle(session).await? {
-            return session.rollback(DOING).await.map(|()| Some(obstacle));
+            session.rollback(DOING).await?;
+            return Ok(Some(obstacle));
         }
-        let (old_edits, new_edits) = edits.split_at_mut(old.len());
-        for (edit, (_, view)) in new_edits.iter_mut().zip(&handover.new) {
-            handover.hand_to(session, edit, view).await?;
+
+        let (old_rows, new_rows) = locked_rows.split_at_mut(old.len());
+        for (transaction, (_, view)) in new_rows.iter_mut().zip(&handover.new) {
+            handover.hand_to(session, transaction, view).await?;
         }
-        for (edit, (_, view)) in old_edits.iter().zip(&handover.old) {
+        for (transaction, (_, view)) in old_rows.iter().zip(&handover.old) {
             if view.state.checkpoint.source == Source::Slot {
                 end_reader(session, &view.stored.row.slot).await?;
             }
-            edit.delete().await?;
+            transaction.delete().await?;
         }
-        session.commit(DOING).await.map(|()| None)
+        session.commit(DOING).await?;
+        Ok(None)
     }
 
+    /// Activates the new shard `view`: advances its slot, and gives it the old shards' progress, skipped events and leases.
     async fn hand_to(
         &self,
         session: &SqlSession,
-        edit: &mut Edit<'_>,
+        transaction: &mut Edit<'_>,
         view: &View,
     ) -> Result<(), Failure> {
         let View { stored, catalog, .. } = view;
         let state = &mut self.inherit(view.state.clone());
         if state.checkpoint.source == Source::Slot {
             let sql = "SELECT FROM pg_replication_slot_advance($1::text::name, least($2::text::pg_lsn, pg_current_wal_flush_lsn()))";
-            // One byte short, so that the slot is still recognized if this transaction does not commit.
+            // A tagged position is one byte short of a WAL record, which shows that the relay itself moved the slot. The slot is
+            // therefore still recognized if this transaction does not commit.
             let position = slot::tagged(state.checkpoint.position);
-            if view.slot.as_ref().and_then(|it| it.confirmed_flush_lsn) < Some(position) {
+            let confirmed = view.slot.as_ref().and_then(|it| it.confirmed_flush_lsn);
+            if confirmed.is_none_or(|confirmed| confirmed < position) {
                 session.query(DOING, sql, &[&stored.row.slot, &position.to_string()]).await?;
             }
         }
-        let holder = edit.take(state, catalog).await?;
-        // The last shard also takes the skipped events whose rows are gone.
-        let is_last = state.registry.shard.as_ref().is_some_and(|it| it.index + 1 == it.of);
+        let holder = transaction.take(state, catalog).await?;
+
+        // Each shard takes the skipped events of its own rows. The last takes all that remain, including those whose rows are gone.
+        let is_last =
+            state.registry.shard.as_ref().is_some_and(|shard| shard.index + 1 == shard.of);
         for (_, old) in &self.old {
             let from = &old.stored.row.slot;
             let with_events = holder.of_relay(from).tables(session).await?;
-            let tables = catalog.tables.values().filter(|it| with_events.contains(&it.name));
-            for table in tables.filter(|it| !is_last && it.may_select()) {
-                holder
-                    .adopt_skipped(session, from, Some((table, state.events(table).as_str())))
-                    .await?;
-            }
             if is_last {
-                holder.adopt_skipped(session, from, None).await?;
+                holder.adopt_skipped(session, from, /* rows */ None).await?;
+                continue;
+            }
+            let tables = catalog.tables.values().filter(|table| with_events.contains(&table.name));
+            for table in tables.filter(|table| table.may_select()) {
+                let own_rows = state.events(table);
+                holder.adopt_skipped(session, from, Some((table, own_rows.as_str()))).await?;
             }
         }
-        let origins = self.old.iter().map(|(_, it)| it.stored.row.published_from.clone());
-        let origin = origins.reduce(|all, next| Some(all?.intersection(&next?))).flatten();
-        edit.set_origin(origin.as_ref()).await?;
-        let previous = Vec::from_iter(self.old.iter().map(|(_, it)| &*it.stored.row.slot));
-        lease::inherit(session, &stored.row.slot, &previous).await?;
-        edit.save(state).await
+
+        // A start snapshot sees the rows that predate a relay. A row predates the new shard only if it predates all old ones, so
+        // there is no such snapshot if one of them has none.
+        let start_snapshots = self.old.iter().map(|(_, old)| old.stored.row.published_from.clone());
+        let start_snapshot =
+            start_snapshots.reduce(|common, next| Some(common?.intersection(&next?))).flatten();
+        transaction.set_origin(start_snapshot.as_ref()).await?;
+
+        let old_slots = Vec::from_iter(self.old.iter().map(|(_, old)| &*old.stored.row.slot));
+        lease::inherit(session, &stored.row.slot, &old_slots).await?;
+        transaction.save(state).await
     }
 
-    /// The state of a pending shard with what all old shards have published.
+    /// Turns the `state` of a pending shard into an active one, in which a row is processed only if all old shards have passed it.
     fn inherit(&self, mut state: State) -> State {
-        let old = || self.old.iter().map(|(_, view)| &view.state);
-        let common = |of: &dyn Fn(&State) -> Progress| {
-            old().map(of).reduce(|all, next| all.min(&next)).unwrap_or_default()
+        let old_states = || self.old.iter().map(|(_, view)| &view.state);
+        let least_progress = |progress_of: &dyn Fn(&State) -> Progress| {
+            old_states().map(progress_of).reduce(|least, next| least.min(&next)).unwrap_or_default()
         };
         let has_slots = state.checkpoint.source == Source::Slot;
         if has_slots {
             state.checkpoint.position =
-                old().map(|it| it.checkpoint.position).min().unwrap_or_default();
+                old_states().map(|old| old.checkpoint.position).min().unwrap_or_default();
         }
-        let polls_by_mark = |oid| old().find_map(|it| it.entry(oid)?.mark.clone());
-        let mut shared = common(&|it| it.checkpoint.progress.clone());
+
+        let mut shared = least_progress(&|old| old.checkpoint.progress.clone());
         for oid in state.oids() {
-            let progress = common(&|it| it.progress(oid));
-            let mark = polls_by_mark(oid);
-            // An old shard without the mark yet would leave published rows unmarked, which only repeats them.
-            shared = if mark.is_some() { shared } else { shared.min(&progress) };
+            let progress = least_progress(&|old| old.progress(oid));
+            // A table that is polled by its status column does not hold the shared progress back. If an old shard had not adopted
+            // that column yet, its processed rows are unmarked, which only causes duplicates.
+            let status_column = old_states().find_map(|old| old.entry(oid)?.mark.clone());
+            if status_column.is_none() {
+                shared = shared.min(&progress);
+            }
+
+            // Leftovers record the rows that were not sent because of a status such as `failed`.
+            let old_entries = || old_states().filter_map(|old| old.entry(oid));
             let mut leftovers = Vec::new();
-            let known = old().filter_map(|it| it.entry(oid)).flat_map(|it| it.leftovers.clone());
-            known.for_each(|it| it.add_to(&mut leftovers));
+            for record in old_entries().flat_map(|old| old.leftovers.clone()) {
+                record.add_to(&mut leftovers);
+            }
             state.edit(oid, |entry| {
                 entry.progress = progress;
-                entry.mark = mark;
+                entry.mark = status_column;
                 entry.leftovers = leftovers;
-                let entries = || old().filter_map(|it| it.entry(oid));
-                entry.unmarked = entries().flat_map(|it| it.unmarked.clone()).collect();
-                entry.recoveries = entries().filter_map(|it| it.recoveries).max();
+                // The entry also inherits the delivered rows that are not marked yet, and the number of runs of `recover`.
+                entry.unmarked = old_entries().flat_map(|old| old.unmarked.clone()).collect();
+                entry.recoveries = old_entries().filter_map(|old| old.recoveries).max();
             });
         }
+
+        // A baseline bounds the processed rows of a single table, so the shared progress has none.
         state.checkpoint.progress = Progress { baseline: None, ..shared };
-        state.inherit_horizons(&old().collect::<Vec<_>>());
-        state.checkpoint.at = old().filter_map(|it| it.checkpoint.at.clone()).min();
+        state.inherit_horizons(&old_states().collect::<Vec<_>>());
+        state.checkpoint.at = old_states().filter_map(|old| old.checkpoint.at.clone()).min();
+
         let registry = state.registry_mut();
-        let of = u32::try_from(self.old.len()).unwrap_or(u32::MAX);
+        let old_count = u32::try_from(self.old.len()).unwrap_or(u32::MAX);
         if let Some(shard) = &mut registry.shard {
             shard.is_pending = false;
-            shard.replaces = Some(ReplacedSet { of, has_slots });
+            shard.replaces = Some(ReplacedSet { of: old_count, has_slots });
         }
         state
     }

@@ -1,4 +1,8 @@
-//! The steps of `reshard` around the handover: preparing or cancelling the pending set, and removing the replaced one.
+//! Implements the steps of `reshard` before and after the handover.
+//!
+//! `reshard` first creates *pending* shards, which have state and slots but do not run, and can still be canceled. The
+//! *handover* activates them and deletes the state of the *replaced* set, whose slots are dropped afterwards. Each step
+//! checks the stored state again, because another `reshard` may run at the same time.
 
 use crate::config::{PostgresConfig, Shard, SourceMode};
 use crate::postgres::client::SqlSession;
@@ -12,7 +16,8 @@ use crate::primitives::lsn::Lsn;
 
 pub(super) const DOING: &str = "changing the set of shards";
 
-/// Starts a pending shard over from its new slot at `position`, or from its tables. `catalog` is older than the slot.
+/// Resets the state of a pending shard. `position` is the start of its new slot, or `None` if the shard polls.
+/// `catalog` must have been read before the slot was created, so that any later change to the tables is noticed.
 pub async fn restart_pending(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -20,18 +25,19 @@ pub async fn restart_pending(
     position: Option<Lsn>,
 ) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
-    let mut edit = Edit::begin(session, name).await?;
+    let mut transaction = Edit::begin(session, name).await?;
     if !View::require(session, source).await?.state.is_pending() {
         return Err(changed());
     }
+
     let mut state = State::of_pending_shard(source, catalog);
     if let Some(position) = position {
         state.checkpoint.source = Source::Slot;
         state.checkpoint.position = position;
         record_slot(session, name, position).await?;
     }
-    edit.take(&mut state, catalog).await?;
-    edit.commit(&state).await
+    transaction.take(&mut state, catalog).await?;
+    transaction.commit(&state).await
 }
 
 /// Whether a pending shard can take over: nothing has happened to its tables or its slot since it was prepared.
@@ -42,36 +48,41 @@ pub fn is_prepared(source: &PostgresConfig, view: &View) -> bool {
         Source::Tables => source.mode == SourceMode::Table,
     };
     let has_same_tables = state.oids().iter().eq(view.catalog.tables.keys());
+    let is_from_dump = !view.stored.is_trusted;
     state.is_pending()
-        && view.stored.is_trusted
+        && !is_from_dump
         && has_source
         && has_same_tables
         && state.registry.tables.values().all(|it| it.pin.is_none())
 }
 
-/// Removes pending shards. Their slots go first, so that an interruption leaves none without state.
+/// Removes pending shards. Each slot is dropped before its state, so that an interruption leaves no slot without state.
 pub async fn cancel(session: &SqlSession, pending: &[PostgresConfig]) -> Result<(), Failure> {
-    let edits = lock(session, &Vec::from_iter(pending)).await?;
-    for (edit, source) in edits.iter().zip(pending) {
+    let locked_rows = lock(session, &Vec::from_iter(pending)).await?;
+    for (transaction, source) in locked_rows.iter().zip(pending) {
         let name = source.slot.as_deref().unwrap_or_default();
         let stored = Stored::read(session, name).await?;
-        if stored.is_some_and(|it| it.membership().is_none_or(|it| !it.is_pending)) {
+        if stored.is_some_and(|relay| relay.membership().is_none_or(|shard| !shard.is_pending)) {
             return Err(changed());
         }
         drop_slot(session, name).await?;
-        edit.delete().await?;
+        transaction.delete().await?;
     }
     session.commit(DOING).await
 }
 
-/// Drops the slots of the previous set, and returns their names.
+/// Drops the slots of the replaced set, unless a stored relay has the same name. Returns the names of the dropped slots.
 pub async fn drop_replaced_slots(
     session: &SqlSession,
     set: &str,
     replaced: ReplacedSet,
 ) -> Result<Vec<String>, Failure> {
     let mut dropped = Vec::new();
-    for name in Shard::all(replaced.of).map(|it| it.name_in(set)).filter(|_| replaced.has_slots) {
+    if !replaced.has_slots {
+        return Ok(dropped);
+    }
+    let shard_count = replaced.of;
+    for name in Shard::all(shard_count).map(|shard| shard.name_in(set)) {
         if Stored::read(session, &name).await?.is_none() && drop_slot(session, &name).await? {
             dropped.push(name);
         }
@@ -79,63 +90,65 @@ pub async fn drop_replaced_slots(
     Ok(dropped)
 }
 
-/// Records that nothing of the previous set remains. A running relay merges this change.
+/// Records that nothing of the replaced set remains. A running relay is not fenced, and adopts the change at its next write.
 pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
-    let edit = Edit::begin(session, name).await?;
+    let transaction = Edit::begin(session, name).await?;
+    // State that comes from a dump, or that an earlier release has outdated, is left alone.
     let stored = Stored::read(session, name).await?.filter(|it| it.is_trusted);
     let Some(mut state) = stored.as_ref().and_then(Stored::current).cloned() else {
-        return edit.end().await;
+        return transaction.end().await;
     };
     if let Some(shard) = &mut state.registry_mut().shard {
         shard.replaces = None;
     }
-    edit.commit(&state).await
+    transaction.commit(&state).await
 }
 
 /// Drops the slot of a pending shard, unless a concurrent `reshard` has handed over to it.
 pub async fn drop_pending_slot(session: &SqlSession, view: &View) -> Result<(), Failure> {
     let name = &view.stored.row.slot;
-    let edit = Edit::begin(session, name).await?;
+    let transaction = Edit::begin(session, name).await?;
     let stored = Stored::read(session, name).await?;
     if stored.as_ref().and_then(Stored::membership).is_none_or(|it| !it.is_pending) {
         return Err(changed());
     }
     drop_slot(session, name).await?;
-    edit.end().await
+    transaction.end().await
 }
 
-/// Drops a slot of this database, also while it is read or created. Returns whether it existed.
+/// Drops a slot of this database, even if another client is reading or creating it. Returns whether it existed.
 async fn drop_slot(session: &SqlSession, name: &str) -> Result<bool, Failure> {
     if !slot::describe(session, name).await?.is_some_and(|it| it.is_local()) {
         return Ok(false);
     }
     end_reader(session, name).await?;
-    // A slot that was still being created has ended with its creator.
+    // A slot that was still being created disappears with its creator, so it is dropped only if it still exists.
     let exists =
         format!("EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = {})", literal(name));
     slot::drop_slot(session, name, &exists).await.map(|()| true)
 }
 
+/// Terminates the server process that holds `slot`, and waits up to 5 seconds for it to exit.
 pub(super) async fn end_reader(session: &SqlSession, slot: &str) -> Result<(), Failure> {
     let sql = "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots
                WHERE slot_name = $1::text::name AND active_pid IS NOT NULL";
     session.query(DOING, sql, &[&slot]).await.map(drop)
 }
 
-/// Begins a transaction that keeps these relays from writing.
+/// Begins one transaction that locks the rows of these relays, so that they cannot write. Returns a handle to it for each.
 pub(super) async fn lock<'a>(
     session: &'a SqlSession,
     sources: &[&'a PostgresConfig],
 ) -> Result<Vec<Edit<'a>>, Failure> {
-    let mut edits: Vec<Edit<'a>> = Vec::new();
+    let mut locked_rows: Vec<Edit<'a>> = Vec::new();
     for name in sources.iter().filter_map(|it| it.slot.as_deref()) {
-        edits.push(match edits.first() {
+        locked_rows.push(match locked_rows.first() {
             Some(first) => first.also(name).await?,
             None => Edit::begin(session, name).await?,
         });
     }
-    Ok(edits)
+    Ok(locked_rows)
 }
 
 pub(super) fn changed() -> Failure {
