@@ -1,5 +1,17 @@
-//! A relay's progress per table, and the transitions that preserve its invariant: a row is unpublished until a completed
-//! read of its table proves otherwise. Pure.
+//! Defines a relay's stored state and its transitions, without I/O. They preserve one invariant: a row is unprocessed until
+//! a completed read of its table proves otherwise.
+//!
+//! A table normally follows the *shared progress*, which the source advances for all tables at once. A pinned table keeps its
+//! own progress, and the pin's [`Repair`] says which read removes it:
+//!
+//! | Repair | Read | Transition |
+//! |---|---|---|
+//! | `Poll` | A *round*, which is one pass of polling over the tables | [`State::unpin`] |
+//! | `Backfill` | A backfill, if it can preserve order | [`State::complete_backfill`] |
+//! | `Requested` | A backfill, even if it cannot | [`State::complete_backfill`] |
+//!
+//! A backfill's *target* is the measured range of rows that it reads, and a *cursor* says how far a backfill or round has come.
+//! After a backfill, the slot may stream some of the same rows again. That stretch of the stream is the *overlap*.
 
 mod checkpoint;
 mod deployment;
@@ -35,8 +47,9 @@ use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
+    /// The part that changes often: the source, its position, the shared progress and the cursors.
     pub checkpoint: Checkpoint,
-    /// Shared between copies until it changes, and written only then.
+    /// The part with one entry per table. It is copied on write, and stored only when it changes.
     pub registry: Arc<Registry>,
 }
 
@@ -71,10 +84,15 @@ impl State {
 
     /// Changes the table's pin, if it has one.
     pub fn edit_pin(&mut self, oid: u32, change: impl FnOnce(&mut Pin)) {
-        self.edit(oid, |entry| entry.pin.as_mut().map_or((), change));
+        self.edit(oid, |entry| {
+            if let Some(pin) = &mut entry.pin {
+                change(pin);
+            }
+        });
     }
 
-    /// What is published of a table. Polling by a status column proves nothing about snapshots.
+    /// Returns which rows of a table are processed. The shared progress does not apply to a pinned table, nor to one that is
+    /// polled by its status column (`mark`), because such polling proves nothing about snapshots.
     pub fn progress(&self, oid: u32) -> Progress {
         match self.entry(oid) {
             None => Progress::default(),
@@ -83,7 +101,8 @@ impl State {
         }
     }
 
-    /// Detaches a table from the shared progress. A backfill under way no longer closes the gap, so it starts over.
+    /// Pins a table at its current progress. A backfill under way no longer closes the gap, so it starts over.
+    /// An existing pin keeps the more thorough repair, and its reason unless that was only a rename.
     pub fn pin(&mut self, oid: u32, repair: Repair, reason: &str) {
         if sabotage::active(Fault::NeverPin) {
             return;
@@ -129,40 +148,47 @@ impl State {
     }
 
     pub fn pin_all(&mut self, repair: Repair, reason: &str) {
-        self.oids().into_iter().for_each(|oid| self.pin(oid, repair, reason));
+        for oid in self.oids() {
+            self.pin(oid, repair, reason);
+        }
     }
 
-    /// Every table that is not pinned has been read up to `progress`, and its events are settled.
+    /// Advances the shared progress. Every table that is not pinned must have been read and settled up to `progress`.
     pub fn advance(&mut self, progress: &Progress) {
         self.checkpoint.progress = self.checkpoint.progress.max(progress);
         self.checkpoint.round = None;
     }
 
-    /// A pinned table has been read up to `progress`, and the source delivers everything after that.
+    /// Removes a table's pin. The table must have been read up to `progress`, and the source must deliver everything later.
     pub fn rejoin(&mut self, oid: u32, progress: &Progress) {
         self.edit(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             entry.pin = None;
+            // This read may have missed a partition, so the record of the polled partitions no longer holds.
             entry.partitions.clear();
         });
     }
 
-    /// The backfill of a table up to `progress` is settled.
+    /// Records that the backfill of a table up to `progress` is settled.
     pub fn backfilled(&mut self, oid: u32, progress: &Progress) {
         let source = self.checkpoint.source;
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
         self.edit(oid, |entry| {
             entry.progress = entry.progress.max(progress);
+            // The progress alone now says which rows are processed, so what polling has recorded is obsolete.
             entry.mark = None;
             entry.partitions.clear();
             entry.unmarked.clear();
-            // Every row that a partition's baseline could match is published now.
+
+            // Tables that became partitions of this one left their progress in the pin. Their baselines, which keep old rows processed
+            // after an update, now apply to the whole table, because every row that they could match is processed.
             for Inherited { progress, .. } in entry.pin.iter().flat_map(|pin| &pin.inherited) {
                 let baseline =
                     Progress { baseline: progress.baseline.clone(), ..Progress::default() };
                 entry.progress = entry.progress.max(&baseline);
             }
-            // The slot has retained the later rows, whereas polling has passed them.
+
+            // A slot has retained the later rows, so the pin ends. Polling has moved past them, so the table needs a round to catch up.
             entry.pin = (source == Source::Tables)
                 .then(|| Pin::new(Repair::Poll, "its backfill has just ended"));
         });
@@ -173,13 +199,14 @@ impl State {
         self.pin_all(Repair::Requested, "it may have rows that predate the slot");
         self.interrupt_overlap();
         let checkpoint = &mut self.checkpoint;
+        // A backfill numbers its events one byte before this position, and they must follow those that polling has numbered.
         checkpoint.position = position.max(checkpoint.position.plus(2));
         checkpoint.source = Source::Slot;
         checkpoint.round = None;
         checkpoint.discards_slot = false;
     }
 
-    /// Switches to the tables, and schedules the slot for dropping.
+    /// Switches from the slot to reading the tables, and schedules the slot for dropping.
     pub fn detach_slot(&mut self) {
         let checkpoint = &mut self.checkpoint;
         checkpoint.source = Source::Tables;
@@ -188,14 +215,14 @@ impl State {
         self.end_overlap();
     }
 
-    /// The same for a slot that could not be drained.
+    /// Detaches a slot that could not be read to its end, and pins all tables, because they may have rows that it never sent.
     pub fn abandon_slot(&mut self, reason: &str) {
         self.pin_all(Repair::Requested, reason);
         self.interrupt_overlap();
         self.detach_slot();
     }
 
-    /// The same without an operator, who is told by a gap.
+    /// Abandons a slot that PostgreSQL has invalidated, and records the time, so that the operator sees it reported as a gap.
     pub fn recover_invalidated_slot(&mut self, wal_end: Lsn, now: Timestamp) {
         self.abandon_slot("PostgreSQL invalidated the slot");
         let checkpoint = &mut self.checkpoint;
@@ -204,7 +231,10 @@ impl State {
         checkpoint.was_invalidated = true;
     }
 
-    /// While the table's backfill replaces a slot: the position before which parked events are in commit order, and final.
+    /// Returns the position before which the table's parked events should be kept rather than read again by its backfill.
+    /// Those events are in commit order, and no slot will send them again.
+    ///
+    /// Returns `None` unless the backfill replaces a lost slot, and sends only unprocessed rows.
     pub fn keeps_parked_before(&self, source: &PostgresConfig, table: &Table) -> Option<Lsn> {
         let replaces_slot =
             source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;

@@ -1,28 +1,33 @@
-//! Derives what a relay does next from its state, its configuration and the catalog.
+//! Derives what a relay's next session does from its stored state, its configuration and the catalog.
+//!
+//! The stored source says whether the relay currently reads the slot or the tables, which can differ from the configured mode.
+//! A backfill can start once it has a *target*: the measured range of rows that it will read. It sorts them by the table's
+//! *order column*, an identity or serial column.
 
 use super::{Repair, Source, State, Target};
 use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::sabotage::{self, Fault};
 
-/// The kind of a session.
+/// What a session does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
+    /// Stream from the slot.
     Stream,
     /// Stream what the slot retains, and then switch to polling.
     Drain,
     /// Read pinned tables while the slot retains everything later.
     Backfill,
-    /// Read the tables; in WAL mode, until a new slot exists.
+    /// Poll the tables. A relay in WAL mode does this only until it has a new slot.
     Poll,
 }
 
 impl State {
     pub fn action(&self, source: &PostgresConfig, catalog: &Catalog) -> Action {
-        let is_ready = |table: &Table| self.target(source, table).is_some();
+        let is_backfill_ready = |table: &Table| self.target(source, table).is_some();
         match (self.checkpoint.source, source.mode) {
             (Source::Tables, _) => Action::Poll,
-            _ if catalog.tables.values().any(|table| is_ready(table)) => Action::Backfill,
+            _ if catalog.tables.values().any(|table| is_backfill_ready(table)) => Action::Backfill,
             (Source::Slot, SourceMode::Wal) => Action::Stream,
             (Source::Slot, SourceMode::Table) => Action::Drain,
         }
@@ -32,42 +37,49 @@ impl State {
     pub fn backfills(&self, source: &PostgresConfig, table: &Table) -> bool {
         let Some(pin) = self.pin_of(table.oid) else { return false };
         match self.checkpoint.source {
-            Source::Tables => pin.repair > Repair::Poll,
+            Source::Tables => matches!(pin.repair, Repair::Backfill | Repair::Requested),
             Source::Slot => {
+                // Without an order column, a backfill would reorder events, and it cannot filter rows by their replication origin.
+                // Such a backfill runs only if it was explicitly requested.
                 let is_safe = table.order.is_some() && source.origin == Origin::Any;
                 let is_wanted = is_safe
                     || pin.repair == Repair::Requested
                     || sabotage::active(Fault::BackfillUnordered);
-                is_wanted
-                    && table.may_select()
-                    && table.fingerprint.is_some()
-                    && table.check_shape().is_ok()
+                let is_published = table.fingerprint.is_some();
+                is_wanted && table.may_select() && is_published && table.check_shape().is_ok()
             }
         }
     }
 
-    /// Whether a pinned table is backfilled once its publication or its columns are repaired. Its later rows wait for that.
+    /// Whether a pinned table is expected to be backfilled once an operator has repaired its publication or its columns.
+    /// Its later rows wait for that.
     pub fn awaits_backfill(source: &PostgresConfig, table: &Table) -> bool {
-        table.order.is_some()
-            && (table.fingerprint.is_none() || source.origin == Origin::Any && table.may_select())
+        let is_published = table.fingerprint.is_some();
+        let can_read_rows = source.origin == Origin::Any && table.may_select();
+        table.order.is_some() && (!is_published || can_read_rows)
     }
 
-    /// The extent of the table's backfill, if that can run now.
+    /// Returns the target of the table's backfill, if that can run now.
     pub fn target(&self, source: &PostgresConfig, table: &Table) -> Option<&Target> {
-        self.pin_of(table.oid)?.target.as_ref().filter(|_| self.backfills(source, table))
+        let target = self.pin_of(table.oid)?.target.as_ref()?;
+        self.backfills(source, table).then_some(target)
     }
 
-    /// Stores the extent of a backfill. An empty one is complete.
+    /// Stores the target of a table's backfill. If it has no rows, the backfill is complete at once.
     pub fn set_target(&mut self, oid: u32, target: &Target) {
         let mut target = target.clone();
+        // Leftovers record the rows that are not sent because of a status such as `failed`. They must outlast the backfill.
         if let Some(leftovers) = target.leftovers.take() {
             self.edit(oid, |entry| leftovers.add_to(&mut entry.leftovers));
         }
-        match target.is_empty() {
-            true => self.backfilled(oid, &target.progress),
-            false => {
-                self.edit_pin(oid, |pin| (pin.target, pin.error) = (Some(target), None));
-            }
+
+        if target.is_empty() {
+            self.backfilled(oid, &target.progress);
+        } else {
+            self.edit_pin(oid, |pin| {
+                pin.target = Some(target);
+                pin.error = None;
+            });
         }
     }
 }

@@ -1,4 +1,7 @@
-//! The small document that every write replaces.
+//! Defines the checkpoint: the small part of a relay's state that every write replaces, stored as JSON in `pgoutbox.relay`.
+//!
+//! A table's *order column* is its identity or serial column, by which polling and backfills sort its rows. *Format 1* is the
+//! storage format of earlier releases, which may run again after a downgrade.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,36 +9,42 @@ use crate::postgres::table::{PgSnapshot, Progress};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 
-/// No field may be named `tables` or `held`: format 1 binaries read these keys when they clean.
+/// Where the relay reads, and how far it has come.
+///
+/// No field may be named `tables` or `held`, because the retention of a format 1 release would interpret these keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Checkpoint {
+    /// The version of the storage format.
     pub version: u32,
-    /// The relay's epoch at the last write. Any other value in the relay's row means that a format 1 binary has run since.
+    /// The relay's epoch, which every takeover increments, when this was written. If `pgoutbox.relay` has another value, a
+    /// format 1 release has run since, and this checkpoint is outdated.
     pub epoch: Option<i64>,
     pub source: Source,
-    /// Everything before it is settled. Polling counts pages here, which keeps it below the end of the WAL.
+    /// All events before this position are settled. Polling has no LSNs, so it counts the pages of rows that it has read here,
+    /// which keeps the value below the end of the WAL.
     pub position: Lsn,
-    /// Holds for every table that is not pinned.
+    /// The rows that are processed in every table that is not pinned.
     pub progress: Progress,
-    /// A time before which everything committed is in `progress`, as PostgreSQL prints it.
+    /// `progress` covers every row committed before this time, which is in PostgreSQL's text format.
     pub at: Option<String>,
     pub round: Option<RoundCursor>,
     pub backfill: Option<BackfillCursor>,
-    /// While the source is the tables: a slot of the relay's name is its own.
+    /// Whether a slot with the relay's name belongs to it. This matters only while `source` is [`Source::Tables`].
     pub owns_slot: bool,
-    /// That slot must be dropped rather than used.
+    /// Whether that slot must be dropped rather than used.
     pub discards_slot: bool,
-    /// `recover` permits replacing the slot if the server cannot decode it before this position.
+    /// The relay may replace its slot if the server fails to decode WAL before this position. `pgoutbox recover` sets it.
     pub replace_before: Lsn,
-    /// A backfill may have read the rows of commits before this position.
+    /// The slot may stream rows that a backfill has already read, up to this position.
     pub overlap_until: Lsn,
-    /// When the slot was found to have been replaced.
+    /// When the relay found that its slot had been invalidated, recreated or advanced, if that has happened.
     pub replaced_at: Option<Timestamp>,
-    /// The relay replaced it, under `on_slot_lost: recover`.
+    /// Whether PostgreSQL invalidated that slot and the relay replaced it (`on_slot_lost: recover`), rather than another client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_invalidated: bool,
 }
 
+/// Where the relay currently reads events. This differs from the configured mode during a recovery or a change of mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
@@ -44,24 +53,27 @@ pub enum Source {
     Tables,
 }
 
-/// A polling round in progress. It reads the tables in OID order.
+/// How far an unfinished round has come. A round is one pass of polling over all tables, in OID order.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct RoundCursor {
+    /// The round reads the new rows that this snapshot sees.
     pub to: PgSnapshot,
+    /// The table that the round has reached.
     pub oid: u32,
-    /// The last value of the order column; `None` if the table is complete.
+    /// The last settled value of that table's order column, or `None` if the table is complete.
     pub after: Option<i64>,
 }
 
+/// How far the backfill of the table `oid` has come.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct BackfillCursor {
     pub oid: u32,
     pub phase: Phase,
-    /// The last value of the phase's sort key.
+    /// The last settled value of the phase's sort key, or `None` at the start of the phase.
     pub after: Option<i128>,
-    /// The table's files. A rewrite moves rows, and so invalidates a physical cursor.
+    /// Identifies the table's data files. A rewrite changes them and moves rows, which invalidates a cursor by `ctid`.
     pub files: String,
-    /// The rows sent so far, only for reporting progress.
+    /// The number of rows sent so far, which is used only to report progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
 }
@@ -70,10 +82,10 @@ pub struct BackfillCursor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Rows without an order value that are older than the target's horizon, by physical location.
+    /// Reads the rows without an order value whose `xmin` precedes the backfill's snapshot, sorted by `ctid`.
     Stable,
-    /// The other rows without an order value, by version. An update moves a row here, even from behind the cursor.
+    /// Reads the other rows without an order value, sorted by `xmin`. An update moves a row here, even from behind the cursor.
     Recent,
-    /// Rows by their order column.
+    /// Reads the rows that have an order value, sorted by it.
     Ordered,
 }

@@ -1,4 +1,4 @@
-//! A record of how a relay is run, and where it delivers.
+//! Records a relay's *deployment*: whether it is configured or a trial, and which sinks it delivers to.
 //!
 //! A trial (`run --url`) and a production relay can have the same name, and therefore the same
 //! stored position. This record tells them apart, so that printing an event never counts as
@@ -43,8 +43,9 @@ pub enum DeploymentKind {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct RecordedSink {
     name: String,
+    /// The messaging system, such as `kafka`.
     kind: String,
-    /// Only a digest is stored, because every reader of the relay's state can see it.
+    /// A digest of the sink's server addresses. They are not stored, because every reader of the relay's state could see them.
     address_digest: String,
 }
 
@@ -59,7 +60,7 @@ impl Deployment {
         Self { kind, sinks: sinks.collect() }
     }
 
-    /// A deployment of which nothing is known.
+    /// Returns a deployment of which nothing is known.
     pub fn unknown() -> Self {
         Self { kind: DeploymentKind::Unknown, sinks: Vec::new() }
     }
@@ -85,8 +86,8 @@ impl Deployment {
         self.sinks.iter().any(|sink| sink.kind != STDOUT)
     }
 
-    /// Whether the relay is known to only print, and is not known to have a configuration file. A
-    /// printing trial may advance such a relay's position.
+    /// Whether the relay is known to only print events, and is not known to have a configuration file. Only such a relay's
+    /// position may be advanced by a trial that prints.
     pub fn is_printing_trial(&self) -> bool {
         self.kind != DeploymentKind::Configured && !self.sinks.is_empty() && !self.delivers()
     }
@@ -96,7 +97,7 @@ impl Deployment {
         self.addresses() == other.addresses()
     }
 
-    /// The record to store when this deployment takes the relay over from `previous`.
+    /// Returns the record to store when this deployment takes the relay over from `previous`.
     ///
     /// A trial never turns another relay into a trial, because `drop --trial` would then remove it.
     pub fn after_takeover_from(self, previous: &Self) -> Self {
@@ -107,7 +108,7 @@ impl Deployment {
         }
     }
 
-    /// The record to store for a slot that another client created.
+    /// Returns the record to store for a slot that another client created. It is never a trial, so `drop --trial` spares the slot.
     pub fn on_adopted_slot(self) -> Self {
         self.after_takeover_from(&Self::unknown())
     }
@@ -121,6 +122,7 @@ impl Deployment {
         self.sinks.iter().map(describe).collect::<Vec<_>>().join(" and ")
     }
 
+    /// Returns the kind and the address digest of each sink.
     fn addresses(&self) -> BTreeSet<(&str, &str)> {
         self.sinks.iter().map(|sink| (&*sink.kind, &*sink.address_digest)).collect()
     }
@@ -145,7 +147,10 @@ mod tests {
 
     fn deployment(kind: DeploymentKind, sink: &str) -> Deployment {
         let text = format!("source: {{postgres: {{url: x, slot: s}}}}\nsinks: {{events: {sink}}}");
-        let config = Config::parse(&text, None, &|_| None).unwrap().postgres().unwrap();
+        let config = Config::parse(&text, /* file */ None, /* environment */ &|_| None)
+            .unwrap()
+            .postgres()
+            .unwrap();
         Deployment { kind, ..Deployment::of(&config) }
     }
 

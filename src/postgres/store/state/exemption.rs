@@ -1,4 +1,8 @@
-//! The spans of a table's rows whose receipts were lost, and which therefore need none (docs/audit.md).
+//! Records which rows of a table are exempt from the audit because their receipts were lost (docs/audit.md).
+//!
+//! An exemption describes its rows by bounds rather than by IDs. To limit the size of the stored state, exemptions and their
+//! ranges are merged, which can exempt more rows but never fewer. A [`ReceiptHorizon`] serves as an upper bound here: it is a
+//! transaction ID and a time, and a row precedes it if its `xmin` or its creation time does.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,19 +10,20 @@ use super::{Entry, Horizon, State};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::timestamp::Timestamp;
 
-/// Per table. Beyond this, the two oldest become one.
+/// Beyond this number, a table's two oldest exemptions are merged.
 const MAX_EXEMPTIONS: usize = 16;
-/// Per exemption of parked events. Beyond this, the closest ranges become one.
+/// How many ranges of creation times an exemption for parked events can have. Beyond this, the closest ones are merged.
 const MAX_RANGES: usize = 100;
 /// How far the application's clock may differ from the server's, in microseconds.
 pub const CLOCK_SKEW: i64 = 60_000_000;
 
-/// The oldest and the newest creation time.
+/// The oldest and the newest creation time of some rows, both inclusive.
 pub type CreatedRange = (Timestamp, Timestamp);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossCause {
+    /// The relay could not store receipts, and discarded them.
     WriteFailure,
     /// The slot may be ahead of the receipts that the promoted standby has.
     Failover,
@@ -32,15 +37,16 @@ pub struct ReceiptLoss {
     pub until: Timestamp,
 }
 
-/// Exempts the rows that are within all three bounds.
+/// Exempts the rows that satisfy all of the bounds `after`, `before` and `created`. A bound that is `None` excludes no row.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Exemption {
     pub loss: ReceiptLoss,
-    /// What was published before the loss. `None` for parked events, which count as published before they have a receipt.
+    /// The table's progress before the loss. Only rows beyond it are exempt. It is `None` in an exemption for parked events,
+    /// whose rows count as processed before they have a receipt.
     pub after: Option<Progress>,
-    /// Follows every event whose receipt was lost. `None` until the session's owner next writes the state.
+    /// A bound that follows every event whose receipt was lost. It is `None` until the running relay next writes the state.
     pub before: Option<Horizon>,
-    /// Those of the lost receipts, in order. `None` if some are unknown.
+    /// The creation times of the rows whose receipts were lost, as sorted ranges, or `None` if some are unknown.
     pub created: Option<Vec<CreatedRange>>,
 }
 
@@ -51,13 +57,19 @@ impl ReceiptLoss {
 }
 
 impl Exemption {
-    /// An SQL condition for the exempt rows. Never NULL for a row with a creation time.
+    /// Returns an SQL condition for the exempt rows. It is never NULL for a row with a creation time.
     pub fn rows(&self, table: &Table) -> String {
-        let after = self.after.as_ref().map(|it| it.unpublished(table));
-        // An update gives a row a new `xmin`, which leaves only its time.
-        let with_skew = |it: Horizon| Horizon { time: it.time.plus_micros(CLOCK_SKEW), ..it };
-        let before = self.before.map(|it| if self.created.is_some() { with_skew(it) } else { it });
-        let before = before.map(|it| format!("NOT {}", it.later_rows(table)));
+        let after = self.after.as_ref().map(|progress| progress.unpublished(table));
+
+        // An update gives a row a new `xmin`, so that only its creation time, from the application's clock, can precede the bound.
+        // The bound allows for clock skew if `created` limits the rows too.
+        let before = self.before.map(|mut bound| {
+            if self.created.is_some() {
+                bound.time = bound.time.plus_micros(CLOCK_SKEW);
+            }
+            format!("NOT {}", bound.later_rows(table))
+        });
+
         let created = self.created.as_ref().zip(table.creation_time()).map(|(ranges, column)| {
             let ranges: Vec<_> =
                 ranges.iter().map(|(oldest, newest)| format!("[{oldest},{newest}]")).collect();
@@ -67,33 +79,42 @@ impl Exemption {
         format!("({})", bounds.join(" AND "))
     }
 
-    /// Whether it covers a parked event with this creation time.
+    /// Whether this is an exemption for parked events, and covers one with this creation time.
     pub fn covers_parked(&self, time: Timestamp) -> bool {
         let includes = |(oldest, newest): &CreatedRange| (*oldest..=*newest).contains(&time);
-        self.after.is_none() && self.created.as_ref().is_none_or(|it| it.iter().any(includes))
+        self.after.is_none()
+            && self.created.as_ref().is_none_or(|ranges| ranges.iter().any(includes))
     }
 
-    /// Whether a horizon at `time` makes it redundant.
+    /// Whether all exempt rows precede `time`, so that a receipt horizon at that time makes this exemption redundant.
     pub fn precedes(&self, time: Timestamp) -> bool {
         let newest = self.created.iter().flatten().map(|(_, newest)| *newest).max();
-        self.before.is_some_and(|it| it.time < time) && newest < Some(time)
+        self.before.is_some_and(|bound| bound.time < time)
+            && newest.is_none_or(|newest| newest < time)
     }
 
-    /// Widens it to the rows of `other` as well.
+    /// Widens this exemption to cover the rows of `other` as well. A bound that either lacks is dropped.
     fn absorb(&mut self, other: Self) {
         self.loss.until = self.loss.until.max(other.loss.until);
-        self.after = self.after.take().zip(other.after).map(|(a, b)| a.min(&b));
-        self.before = self.before.zip(other.before).map(|(a, b)| a.max(b));
+        self.after = self.after.take().zip(other.after).map(|(ours, theirs)| ours.min(&theirs));
+        self.before = self.before.zip(other.before).map(|(ours, theirs)| ours.max(theirs));
+        // Parked events have no lower bound, so only they need several ranges to be described closely.
         let limit = if self.after.is_some() { 1 } else { MAX_RANGES };
-        self.created =
-            self.created.take().zip(other.created).map(|(a, b)| coalesce([a, b].concat(), limit));
+        self.created = self
+            .created
+            .take()
+            .zip(other.created)
+            .map(|(ours, theirs)| coalesce([ours, theirs].concat(), limit));
     }
 }
 
 impl Entry {
+    /// Adds an exemption, or merges it into one for the same loss. Those for parked events, which have no `after`, stay separate.
     pub(super) fn exempt(&mut self, new: Exemption) {
-        let identity = |it: &Exemption| (it.loss.cause, it.loss.since, it.after.is_some());
-        match self.exemptions.iter_mut().find(|it| identity(it) == identity(&new)) {
+        let identity = |exemption: &Exemption| {
+            (exemption.loss.cause, exemption.loss.since, exemption.after.is_some())
+        };
+        match self.exemptions.iter_mut().find(|exemption| identity(exemption) == identity(&new)) {
             Some(known) => known.absorb(new),
             None => self.exemptions.push(new),
         }
@@ -107,7 +128,7 @@ impl Entry {
 }
 
 impl State {
-    /// Exempts the rows that are unpublished now, for a loss of which no details are known.
+    /// Exempts the rows that are unprocessed now, for a loss of which no details are known.
     pub fn exempt_unpublished(&mut self, loss: ReceiptLoss) {
         for oid in self.oids() {
             let after = Some(self.least_progress(oid));
@@ -127,6 +148,7 @@ impl State {
         self.exempt(oid, Exemption { loss, after: None, before: Some(now), created });
     }
 
+    /// Adds an exemption to a table, unless that has no receipt horizon, in which case none of its rows needs a receipt.
     pub fn exempt(&mut self, oid: u32, exemption: Exemption) {
         if self.entry(oid).is_some_and(|it| it.horizon.is_some()) {
             self.edit(oid, |entry| entry.exempt(exemption));
@@ -137,39 +159,48 @@ impl State {
         self.registry.tables.values().flat_map(|it| &it.exemptions)
     }
 
-    /// Sets the missing upper bounds.
+    /// Sets `now` as the upper bound of every exemption that has none yet.
     pub fn close_exemptions(&mut self, now: Horizon) {
         for exemption in self.registry_mut().tables.values_mut().flat_map(|it| &mut it.exemptions) {
             exemption.before.get_or_insert(now);
         }
     }
 
-    /// What is published of every partition of the table.
+    /// Returns the progress that holds for all partitions of the table. One that used to be a table of its own may be behind,
+    /// and has its progress in the pin.
     pub fn least_progress(&self, oid: u32) -> Progress {
         let inherited = self.pin_of(oid).into_iter().flat_map(|pin| &pin.inherited);
-        inherited.fold(self.progress(oid), |least, it| least.min(&it.progress))
+        inherited.fold(self.progress(oid), |least, partition| least.min(&partition.progress))
     }
 }
 
-/// At most `limit` ranges that cover `ranges`. The widest gaps remain.
+/// Returns at most `limit` sorted ranges that cover `ranges`, by merging those that are closest to each other.
 fn coalesce(mut ranges: Vec<CreatedRange>, limit: usize) -> Vec<CreatedRange> {
-    let gap =
-        |earlier: &CreatedRange, later: &CreatedRange| later.0.as_micros() - earlier.1.as_micros();
-    let close_gaps = |ranges: &mut Vec<CreatedRange>, up_to: i64| {
+    let distance_micros = |(_, earlier_end): &CreatedRange, (later_start, _): &CreatedRange| {
+        later_start.as_micros() - earlier_end.as_micros()
+    };
+    let merge_neighbors = |ranges: &mut Vec<CreatedRange>, max_distance: i64| {
+        // `dedup_by` removes `later` if the closure returns true, so `earlier` is first extended to its end.
         ranges.dedup_by(|later, earlier| {
-            let is_close = gap(earlier, later) <= up_to;
+            let is_close = distance_micros(earlier, later) <= max_distance;
             if is_close {
                 earlier.1 = earlier.1.max(later.1);
             }
             is_close
         });
     };
+
+    // First merge the ranges that overlap.
     ranges.sort_unstable();
-    close_gaps(&mut ranges, 0);
-    let mut gaps: Vec<_> =
-        ranges.iter().zip(ranges.iter().skip(1)).map(|(a, b)| gap(a, b)).collect();
-    gaps.sort_unstable();
-    close_gaps(&mut ranges, gaps.into_iter().nth_back(limit - 1).unwrap_or(0));
+    merge_neighbors(&mut ranges, 0);
+
+    // `limit` ranges have `limit - 1` distances between them, so only that many of the widest may remain.
+    let neighbors = ranges.iter().zip(ranges.iter().skip(1));
+    let mut distances: Vec<_> =
+        neighbors.map(|(earlier, later)| distance_micros(earlier, later)).collect();
+    distances.sort_unstable();
+    let widest_to_merge = distances.into_iter().nth_back(limit - 1).unwrap_or(0);
+    merge_neighbors(&mut ranges, widest_to_merge);
     ranges
 }
 

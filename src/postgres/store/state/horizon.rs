@@ -1,6 +1,8 @@
-//! Which rows need a receipt (docs/audit.md).
+//! Maintains each table's receipt horizon, which tells the audit and retention which rows need a receipt (docs/audit.md).
 //!
-//! The horizons are part of the registry, so a release without receipts removes them with its first write.
+//! A processed row needs one unless it precedes the horizon, or an *exemption* covers it because receipts were lost.
+//! The horizons are stored in the *registry*, the part of the state that has one *entry* per table. A release without receipts
+//! drops them with its first write, so the rows that it delivers after a downgrade need none.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,11 +13,11 @@ use crate::postgres::table::{Catalog, Progress, Table};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
-/// A row needs no receipt if its version precedes `xid`, or if it was created before `time`: an update or a rewrite gives
-/// an old row a new `xmin`.
+/// The point from which rows need a receipt. A row needs none if its `xmin` precedes `xid`, or if it was created before
+/// `time`. The time is needed because an update or a rewrite gives an old row a new `xmin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Horizon {
-    /// 0 exempts no row.
+    /// A transaction ID. No row precedes 0, so with that value only `time` applies.
     pub xid: u64,
     pub time: Timestamp,
 }
@@ -23,34 +25,37 @@ pub struct Horizon {
 /// The period in which every session of the relay has stored its receipts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ReceiptPeriod {
-    /// Its start, which is also the horizon of new tables.
+    /// The start of the period, which is also the receipt horizon of new tables.
     pub horizon: Horizon,
     /// The timeline on which the slot was last confirmed; `None` without a slot.
     pub timeline: Option<u32>,
-    /// The latest time to which expiry has moved a horizon, only for reporting.
+    /// The latest time to which the expiry of receipts has moved a horizon. It is used only for reporting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expired_before: Option<Timestamp>,
 }
 
-/// A table's horizon, which holds while its events are identified and selected in the same way.
+/// A table's receipt horizon. It is valid only while `columns` and `filter` are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TableHorizon {
     pub horizon: Horizon,
-    /// See [`Table::receipt_columns`].
+    /// The signature of the table's ID and creation time columns, by which rows are matched with receipts.
     columns: String,
+    /// The SQL row filter that selects the relay's events, if there is one.
     filter: Option<String>,
 }
 
 impl Horizon {
-    /// Exempts what either exempts.
+    /// Returns the horizon that a row precedes if it precedes either of the two.
     pub fn max(self, other: Self) -> Self {
         Self { xid: self.xid.max(other.xid), time: self.time.max(other.time) }
     }
 }
 
 impl State {
-    /// A session that stores receipts starts. After a failover, the slot may have passed events whose receipts the
-    /// promoted standby never received. It has those of the rows that its state calls published.
+    /// Records the start of a session that stores receipts. `timeline` is that of its slot, if it has one.
+    ///
+    /// After a failover, the slot may have passed events whose receipts the promoted standby never received. That server does
+    /// have the receipts of the rows that its copy of the state calls processed, so only the other rows become exempt.
     pub fn expect_receipts(&mut self, now: Horizon, timeline: Option<u32>, catalog: &Catalog) {
         let has_failed_over = |period: &ReceiptPeriod| {
             period.timeline.zip(timeline).is_some_and(|(before, now)| before != now)
@@ -60,11 +65,14 @@ impl State {
             self.exempt_unpublished(ReceiptLoss::at(LossCause::Failover, now.time));
         }
         self.close_exemptions(now);
-        let period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
-        self.registry_mut().receipts.get_or_insert(period).timeline = timeline;
+
+        let new_period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
+        let period = self.registry_mut().receipts.get_or_insert(new_period);
+        period.timeline = timeline;
         self.set_missing_horizons(now, catalog);
     }
 
+    /// Ends the receipt period, so that no row needs a receipt.
     pub fn expect_no_receipts(&mut self) {
         let registry = self.registry_mut();
         registry.receipts = None;
@@ -74,45 +82,59 @@ impl State {
         }
     }
 
-    /// The table's rows from before `time` no longer need their receipts.
+    /// Advances the table's receipt horizon to `time`, so that the receipts of earlier rows can be deleted.
     pub fn expire_receipts(&mut self, oid: u32, time: Timestamp) {
         self.edit(oid, |entry| {
-            entry.horizon.iter_mut().for_each(|it| it.horizon.time = it.horizon.time.max(time));
-            entry.exemptions.retain(|it| !it.precedes(time));
+            if let Some(stored) = &mut entry.horizon {
+                stored.horizon.time = stored.horizon.time.max(time);
+            }
+            entry.exemptions.retain(|exemption| !exemption.precedes(time));
         });
         if let Some(period) = &mut self.registry_mut().receipts {
-            period.expired_before = period.expired_before.max(Some(time));
+            period.expired_before =
+                Some(period.expired_before.map_or(time, |previous| previous.max(time)));
         }
     }
 
-    /// Call this before a table's entry is removed, so that no other table accepts its receipts.
+    /// Remembers the OID and name of a table whose entry is about to be removed. Otherwise its receipts would look like those of a
+    /// renamed table, and be accepted for the rows of another.
     pub fn retire(&mut self, oid: u32) {
-        if let Some((entry, _)) = self.entry(oid).zip(self.registry.receipts) {
+        if let Some(entry) = self.entry(oid)
+            && self.registry.receipts.is_some()
+        {
             let name = entry.name.to_string();
             self.registry_mut().retired.insert(oid, name);
         }
     }
 
-    /// An SQL condition for the rows of `table` that need a receipt, by the entry `oid`. Never NULL.
+    /// Returns an SQL condition, never NULL, for the rows of `table` that need a receipt. `oid` selects the entry, as in
+    /// [`Self::receipt_horizon`].
     pub fn needs_receipt(&self, oid: u32, table: &Table) -> String {
         let Some((entry, horizon)) = self.entry(oid).zip(self.horizon(oid, table)) else {
             return "false".to_owned();
         };
-        let not_exempt: String =
-            entry.exemptions.iter().map(|it| format!(" AND NOT {}", it.rows(table))).collect();
+        let not_exempt: String = entry
+            .exemptions
+            .iter()
+            .map(|exemption| format!(" AND NOT {}", exemption.rows(table)))
+            .collect();
         format!("({}{not_exempt})", horizon.later_rows(table))
     }
 
-    /// The time before which every committed row counts as published. `None` if no table has a horizon.
+    /// Returns the time before which every committed row is processed. Returns `None` if that is unknown, as it is while a
+    /// table is pinned, or if no table has a receipt horizon.
     pub fn published_until(&self) -> Option<Timestamp> {
         let entries = || self.registry.tables.values();
         let is_known =
             entries().any(|it| it.horizon.is_some()) && entries().all(|it| it.pin.is_none());
-        time_micros(self.checkpoint.at.as_ref().filter(|_| is_known)?.as_bytes())
-            .map(Timestamp::from_micros)
+        if !is_known {
+            return None;
+        }
+        let checkpoint_time = self.checkpoint.at.as_ref()?;
+        time_micros(checkpoint_time.as_bytes()).map(Timestamp::from_micros)
     }
 
-    /// Gives `now` to every table that can have a horizon, but has none.
+    /// Sets `now` as the receipt horizon of every table that can have one, but has none.
     pub fn set_missing_horizons(&mut self, now: Horizon, catalog: &Catalog) {
         for table in catalog.tables.values() {
             if self.lacks_horizon(table) {
@@ -121,53 +143,74 @@ impl State {
         }
     }
 
+    /// Whether the relay stores receipts and could audit `table`, but the table has no valid receipt horizon.
     pub fn lacks_horizon(&self, table: &Table) -> bool {
-        let can_have = |(entry, period): (&Entry, ReceiptPeriod)| {
+        let can_have_horizon = |(entry, period): (&Entry, ReceiptPeriod)| {
             entry.horizon_at(period.horizon, table).is_some()
         };
-        self.entry(table.oid).zip(self.registry.receipts).is_some_and(can_have)
+        self.entry(table.oid).zip(self.registry.receipts).is_some_and(can_have_horizon)
             && self.horizon(table.oid, table).is_none()
     }
 
-    /// The horizon of the entry `oid`, which is that of `table` or of a relative, if it applies to `table`.
+    /// Returns the receipt horizon in the entry `oid`, if it is valid for the columns of `table`. The entry is that of `table`
+    /// itself, or of one of its parents or partitions.
     pub fn horizon(&self, oid: u32, table: &Table) -> Option<Horizon> {
-        let entry = self.entry(oid).filter(|_| self.registry.receipts.is_some())?;
+        let entry = self.entry(oid)?;
         let stored = entry.horizon.as_ref()?;
-        (entry.horizon_at(stored.horizon, table).as_ref() == Some(stored)).then_some(stored.horizon)
+        let expects_receipts = self.registry.receipts.is_some();
+        // The rebuilt value has the current columns and filter, so it is equal only if they are unchanged.
+        let is_valid =
+            expects_receipts && entry.horizon_at(stored.horizon, table).as_ref() == Some(stored);
+        is_valid.then_some(stored.horizon)
     }
 
-    /// Takes over the latest horizons of the shards that this one replaces.
-    pub fn inherit_horizons(&mut self, old: &[&Self]) {
-        let periods: Option<Vec<_>> = old.iter().map(|it| it.registry.receipts).collect();
-        let horizon = periods.into_iter().flatten().map(|it| it.horizon).reduce(Horizon::max);
+    /// Takes over the latest receipt horizons and all exemptions of the shards that this one replaces. If any of them lacks a
+    /// horizon, so does this shard.
+    pub fn inherit_horizons(&mut self, old_shards: &[&Self]) {
+        let periods: Option<Vec<_>> =
+            old_shards.iter().map(|shard| shard.registry.receipts).collect();
+        let horizon =
+            periods.into_iter().flatten().map(|period| period.horizon).reduce(Horizon::max);
         let registry = self.registry_mut();
-        let expired_before = old.iter().filter_map(|it| it.registry.receipts?.expired_before).max();
+        let expired_before =
+            old_shards.iter().filter_map(|shard| shard.registry.receipts?.expired_before).max();
         registry.receipts =
             horizon.map(|horizon| ReceiptPeriod { horizon, timeline: None, expired_before });
-        registry.retired.extend(old.iter().flat_map(|it| it.registry.retired.clone()));
+        registry.retired.extend(old_shards.iter().flat_map(|shard| shard.registry.retired.clone()));
+
         for (oid, entry) in &mut registry.tables {
-            let each: Option<Vec<_>> =
-                old.iter().map(|it| it.entry(*oid)?.horizon.clone()).collect();
-            let latest = |all: TableHorizon, next: TableHorizon| TableHorizon {
-                horizon: all.horizon.max(next.horizon),
-                ..all
+            let old_horizons: Option<Vec<_>> =
+                old_shards.iter().map(|shard| shard.entry(*oid)?.horizon.clone()).collect();
+            let latest = |merged: TableHorizon, next: TableHorizon| TableHorizon {
+                horizon: merged.horizon.max(next.horizon),
+                ..merged
             };
-            let inherited = each.into_iter().flatten().reduce(latest);
-            entry.horizon = inherited.map(|it| TableHorizon { filter: entry.filter.clone(), ..it });
-            let exemptions =
-                old.iter().filter_map(|it| it.entry(*oid)).flat_map(|it| &it.exemptions);
-            exemptions.for_each(|it| entry.exempt(it.clone()));
+            let inherited = old_horizons.into_iter().flatten().reduce(latest);
+            // The new shard has another row filter, which must not invalidate the horizon.
+            entry.horizon =
+                inherited.map(|stored| TableHorizon { filter: entry.filter.clone(), ..stored });
+
+            let old_entries = old_shards.iter().filter_map(|shard| shard.entry(*oid));
+            for exemption in old_entries.flat_map(|old_entry| &old_entry.exemptions) {
+                entry.exempt(exemption.clone());
+            }
         }
     }
 
-    /// Transaction IDs and timelines mean nothing in a logical copy of the database.
+    /// Clears the transaction IDs and timelines of all horizons and exemptions, because they mean nothing in a restored dump.
     pub(super) fn keep_only_horizon_times(&mut self) {
         let registry = self.registry_mut();
         let tables = registry.tables.values_mut().filter_map(|entry| entry.horizon.as_mut());
-        tables.for_each(|it| it.horizon.xid = 0);
+        for table in tables {
+            table.horizon.xid = 0;
+        }
         for exemption in registry.tables.values_mut().flat_map(|entry| &mut entry.exemptions) {
-            exemption.after.iter_mut().for_each(|it| *it = Progress::default());
-            exemption.before.iter_mut().for_each(|it| it.xid = 0);
+            if let Some(lower_bound) = &mut exemption.after {
+                *lower_bound = Progress::default();
+            }
+            if let Some(upper_bound) = &mut exemption.before {
+                upper_bound.xid = 0;
+            }
         }
         if let Some(period) = &mut registry.receipts {
             period.horizon.xid = 0;
@@ -177,24 +220,31 @@ impl State {
 }
 
 impl Entry {
-    /// `None` for a polled status column, in which others can mark rows as sent.
+    /// Binds `horizon` to the table's current columns and row filter. Returns `None` if the table cannot be audited: it lacks
+    /// suitable columns, or it is polled by a status column (`mark`), in which other clients can mark rows too.
     pub(super) fn horizon_at(&self, horizon: Horizon, table: &Table) -> Option<TableHorizon> {
-        let columns = table.receipt_columns().filter(|_| self.mark.is_none())?;
+        let columns = table.receipt_columns()?;
+        if self.mark.is_some() {
+            return None;
+        }
         Some(TableHorizon { horizon, columns, filter: self.filter.clone() })
     }
 }
 
 impl Horizon {
-    /// An SQL condition for the rows that need a receipt. Never NULL.
+    /// Returns an SQL condition, never NULL, for the rows that follow this horizon by both `xmin` and creation time.
     pub fn later_rows(self, table: &Table) -> String {
         let Some(created) = table.creation_time() else { return "false".to_owned() };
-        // A horizon from another server can be ahead of this one.
-        let is_recent = format!(
+        // A horizon from another server can be ahead of this server's transaction IDs. Only the time applies then.
+        let has_later_xmin = format!(
             "({} OR (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint < {}))",
             Progress { horizon: self.xid, ..Progress::default() }.is_recent(),
             self.xid
         );
         let time = literal(&created.surely_after(self.time).to_string());
-        format!("({0} IS NOT NULL AND {0} >= {time}::timestamptz AND {is_recent})", created.sql)
+        format!(
+            "({0} IS NOT NULL AND {0} >= {time}::timestamptz AND {has_later_xmin})",
+            created.sql
+        )
     }
 }

@@ -1,4 +1,13 @@
-//! Pins every table for which the configuration, the catalog or the slot leaves a doubt.
+//! Reconciles the stored state with the current configuration, catalog and slot, without I/O. It pins every table whose rows
+//! may have been missed, before the relay's progress can advance past them.
+//!
+//! The state's *registry* has one *entry* per table, which remembers:
+//!
+//! - `fingerprint`: a summary of the catalog rows that put the table in the publication, or `None` if it is not covered;
+//! - `order` and `xid_column`: the columns by which reads sort rows and find new ones;
+//! - `filter` and `key`: the row filter, and the shard key that a shard's filter hashes;
+//! - `mark` and `leftovers`: the polled status column, and the rows that a status such as `failed` kept from being sent;
+//! - `horizon` and `exemptions`: which rows need a receipt.
 
 use super::{
     Checkpoint, Entry, Inherited, LossCause, Membership, Pin, ReceiptLoss, Repair, Source, State,
@@ -11,31 +20,36 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
-/// The only reason that implies no gap in the slot, so any other replaces it.
+/// This is the only reason for a pin that does not imply a gap in the slot, so any later reason replaces it.
 pub(super) const RENAMED: &str = "it was renamed while the relay ran";
 const MERGED: &str = "another table of the relay has become part of it";
 
 impl State {
-    /// A shard that waits for `reshard`, and has published nothing.
+    /// Returns the state of a new shard, which has processed nothing and waits for `reshard` to activate it.
     pub fn of_pending_shard(source: &PostgresConfig, catalog: &Catalog) -> Self {
         let mut state = Self::default();
-        let entry = |table: &Table| (table.oid, Entry::new(table, Progress::default(), None));
+        let entry =
+            |table: &Table| (table.oid, Entry::new(table, Progress::default(), /* pin */ None));
         state.checkpoint.source = Source::Tables;
         state.registry_mut().tables = catalog.tables.values().map(|it| entry(it)).collect();
-        state.registry_mut().shard = Membership::of(source, true);
+        state.registry_mut().shard = Membership::of(source, /* is_pending */ true);
         state.observe(source, catalog);
         state
     }
 
-    /// Registers new tables, and pins those that a process with this configuration cannot prove anything about.
+    /// Registers new tables, removes dropped ones, and pins those that have changed or that this configuration does not read.
     pub fn observe(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember(source);
-        catalog.dropped.iter().for_each(|oid| self.retire(*oid));
+        for oid in &catalog.dropped {
+            self.retire(*oid);
+        }
         let registry = self.registry_mut();
         if source.mode == SourceMode::Wal {
             registry.prefixes = source.messages.iter().map(|it| it.prefix().to_owned()).collect();
         }
         registry.publication.clone_from(&source.publication);
+
+        // A detached partition inherits from its former parent, so this must happen before the entries of dropped tables are removed.
         for table in catalog.tables.values() {
             if self.entry(table.oid).is_none()
                 && let Some(entry) = self.entry_of_detached(table)
@@ -44,7 +58,11 @@ impl State {
             }
         }
         self.registry_mut().tables.retain(|oid, _| !catalog.dropped.contains(oid));
-        catalog.tables.values().for_each(|table| self.observe_table(table));
+        for table in catalog.tables.values() {
+            self.observe_table(table);
+        }
+
+        // A known table that is no longer configured may have become part of a configured one. Otherwise it is pinned.
         for member in catalog.others.values() {
             if let Some(root) = catalog.tables.values().find(|it| it.members.contains(&member.oid))
             {
@@ -57,18 +75,21 @@ impl State {
         }
     }
 
-    /// Hands a table that has become a partition or child over to its root, whose backfill then omits the published rows.
+    /// Moves the entry of `member`, which has become a partition or child of `root`, into that of `root`. The root is pinned, and
+    /// its backfill omits the rows that were already processed in `member`.
     fn merge(&mut self, member: &Table, root: &Table) {
         let Some(Entry { pin, key, leftovers, exemptions, .. }) = self.entry(member.oid).cloned()
         else {
             return;
         };
-        let has_same_rows = key.as_ref().map(|it| (&it.column, &it.function))
+        let has_same_shard_key = key.as_ref().map(|it| (&it.column, &it.function))
             == root.valid_shard_key().map(|it| (&it.column, &it.function));
-        // Another configuration of this relay may still read it under its own name.
-        if !has_same_rows || self.registry.matches(&member.name) {
+        // Another configuration of this relay may still read the member under its own name.
+        if !has_same_shard_key || self.registry.matches(&member.name) {
             return;
         }
+
+        // The root's pin takes over the member's progress, and the selections that limit the member's unfinished backfill.
         let Pin { repair, mut selections, mut inherited, .. } =
             pin.unwrap_or_else(|| Pin::new(Repair::Backfill, MERGED));
         selections.extend(self.after_cursor(member));
@@ -81,67 +102,90 @@ impl State {
             pin.selections.extend(selections);
             pin.inherited.extend(inherited);
         });
-        let inherited = self.horizon(member.oid, root).zip(self.horizon(root.oid, root));
+
+        // The later receipt horizon applies to the merged table. If either table has none, the result has none.
+        let horizons = self.horizon(member.oid, root).zip(self.horizon(root.oid, root));
         self.edit(root.oid, |entry| {
             entry.leftovers.extend(leftovers);
-            exemptions.into_iter().for_each(|it| entry.exempt(it));
+            for exemption in exemptions {
+                entry.exempt(exemption);
+            }
             entry.horizon =
-                inherited.and_then(|(member, own)| entry.horizon_at(own.max(member), root));
+                horizons.and_then(|(member, own)| entry.horizon_at(own.max(member), root));
         });
         self.forget(member.oid);
     }
 
-    /// Adds the configured names and patterns, so that other relays do not clean matching tables.
+    /// Adds the configured table names and patterns, so that the retention of other relays keeps the rows that this one needs.
     pub fn remember(&mut self, source: &PostgresConfig) {
         let registry = self.registry_mut();
         registry.names.extend(source.tables.iter().map(TableName::from));
         registry.add_patterns(source);
     }
 
+    /// Creates or updates the entry of a configured table, and pins it if it is new or has changed.
     fn observe_table(&mut self, table: &Table) {
         let Some(entry) = self.entry(table.oid) else {
-            let pin = Some(Pin::new(Repair::Backfill, "it is new to the relay"));
-            let pin = pin.filter(|_| !sabotage::active(Fault::TrustNewTables));
+            let pin = if sabotage::active(Fault::TrustNewTables) {
+                None
+            } else {
+                Some(Pin::new(Repair::Backfill, "it is new to the relay"))
+            };
             let entry = Entry::new(table, Progress::default(), pin);
-            let horizon = self.registry.receipts.and_then(|it| entry.horizon_at(it.horizon, table));
+            let horizon =
+                self.registry.receipts.and_then(|period| entry.horizon_at(period.horizon, table));
             self.registry_mut().tables.insert(table.oid, Entry { horizon, ..entry });
             return;
         };
-        let is_continuous = table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
+
+        let was_always_covered =
+            table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
         let may_have_cursor = entry.pin.is_some() || self.checkpoint.source == Source::Tables;
         let is_polled_by_xid = self.checkpoint.source == Source::Tables && entry.mark.is_none();
         if is_polled_by_xid && entry.xid_column.is_some_and(|it| it != table.xid_number()) {
-            // The waiting rows have a NULL `xid`, so a round would send later rows first.
+            // The existing rows have NULL in the new `xid` column, so polling would send later rows first.
             self.pin(table.oid, Repair::Backfill, "its transaction ID column changed");
         } else if may_have_cursor && entry.order != table.order_number() {
+            // The cursor of an unfinished read refers to the old column, and pinning discards it.
             self.pin(table.oid, Repair::Poll, "its order column changed");
         }
-        if self.checkpoint.source == Source::Slot && !is_continuous {
+        if self.checkpoint.source == Source::Slot && !was_always_covered {
             self.pin(table.oid, Repair::Backfill, "its publication changed");
         }
+
         self.edit(table.oid, |entry| {
             entry.order = table.order_number();
             entry.xid_column = Some(table.xid_number());
             entry.fingerprint.clone_from(&table.fingerprint);
             let key = table.valid_shard_key();
-            let agrees =
-                entry.key.as_ref().is_none_or(|it| key.is_some_and(|key| key.agrees_with(it)));
-            if agrees && (table.fingerprint.is_some() || table.filter.is_some()) {
+            let is_key_compatible = entry
+                .key
+                .as_ref()
+                .is_none_or(|stored| key.is_some_and(|current| current.agrees_with(stored)));
+            // The stored filter outlives the publication, and is never replaced by one that assigns rows to other shards.
+            let is_filter_known = table.fingerprint.is_some() || table.filter.is_some();
+            if is_key_compatible && is_filter_known {
                 entry.filter.clone_from(&table.filter);
                 entry.key = key.cloned();
             }
         });
+        // This removes a receipt horizon that a change of the columns or the filter has invalidated.
         if self.horizon(table.oid, table).is_none() {
             self.edit(table.oid, |entry| entry.horizon = None);
         }
     }
 
-    /// Pins all tables if the slot is at a position that this relay never confirmed. `pg_upgrade` also recreates slots.
+    /// Catches up with the slot's position, and pins all tables if this relay never confirmed that position. It also pins them if
+    /// the server `is_upgraded`, because `pg_upgrade` recreates slots.
+    ///
+    /// The relay either stores a position before it confirms it, or *tags* it by confirming one byte less, which no WAL record
+    /// is aligned to. Two bytes less also says that receipts were discarded, and that the state has no exemption for them yet.
     pub fn observe_slot(&mut self, slot: &SlotInfo, is_upgraded: bool, now: Timestamp) {
         let (Source::Slot, Some(confirmed)) = (self.checkpoint.source, slot.confirmed_flush_lsn)
         else {
             return;
         };
+
         let is_ours = confirmed <= self.checkpoint.position || slot::is_tagged(confirmed);
         if is_upgraded {
             self.pin_all(Repair::Backfill, "the server was upgraded");
@@ -151,6 +195,7 @@ impl State {
             self.checkpoint.replaced_at = Some(now);
             self.checkpoint.was_invalidated = false;
         }
+
         if confirmed > self.checkpoint.position
             && slot::lacks_receipts(confirmed)
             && !sabotage::active(Fault::IgnoreReceiptTag)
@@ -160,7 +205,7 @@ impl State {
         self.checkpoint.position = self.checkpoint.position.max(slot::untagged(confirmed));
     }
 
-    /// The configured tables whose name differs from their entry's: OID, old name, new name.
+    /// Returns the OID, the old name and the new name of each configured table whose name differs from that in its entry.
     pub fn renames(&self, catalog: &Catalog) -> Vec<(u32, TableName, TableName)> {
         let renamed = |table: &Table| {
             let entry = self.entry(table.oid).filter(|entry| entry.name != table.name)?;
@@ -169,7 +214,8 @@ impl State {
         catalog.tables.values().filter_map(|table| renamed(table)).collect()
     }
 
-    /// The configured name of a renamed table that has a gap. The slot's backlog still has that name.
+    /// Returns the old name of the renamed `table`, if the configuration still lists that name, and the table has a gap that a
+    /// backfill could close in order. The events that wait in the slot still carry the old name.
     pub fn renamed_with_gap(
         &self,
         source: &PostgresConfig,
@@ -177,43 +223,47 @@ impl State {
         table: &Table,
     ) -> Option<&TableName> {
         let Entry { name, pin, fingerprint, .. } = self.entry(table.oid)?;
-        // A table that another has replaced usually leaves the publication after its last row.
+        // If another table has taken its name, this one usually leaves the publication after its last row, which is not a gap.
         let is_replaced = catalog.tables.values().any(|it| it.name == *name);
-        let is_continuous =
+        let was_always_covered =
             is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
-        let has_gap = !is_continuous || pin.as_ref().is_some_and(|pin| pin.reason != RENAMED);
+        let has_gap = !was_always_covered || pin.as_ref().is_some_and(|pin| pin.reason != RENAMED);
         (is_listed(source, name) && has_gap && table.order.is_some()).then_some(name)
     }
 
-    /// Whether stored progress holds as it is. `is_original` if it was written in this database (rule 5).
+    /// Whether stored progress can be used as it is. `is_original` says that it was written in this database, not restored.
     pub fn is_trusted(is_original: bool) -> bool {
         is_original || sabotage::active(Fault::TrustCopies)
     }
 
-    /// What remains true in a logical copy of the database: names, row filters and status columns, but no OID, snapshot
-    /// or position.
+    /// Returns the part of the state that remains true in a logical copy of the database, such as a restored dump. Names, row
+    /// filters and status columns remain, but no OID, snapshot or position, so every table is pinned without progress.
     pub fn in_copy(&self, catalog: &Catalog) -> Self {
-        let entry = |table: &Table| {
+        let restored_entry = |table: &Table| {
             let known = self.registry.tables.values().find(|entry| entry.name == table.name);
             let pin = Some(Pin::new(Repair::Requested, "the database was restored"));
-            let mut entry =
-                known.cloned().unwrap_or_else(|| Entry::new(table, Progress::default(), None));
+            let mut entry = known
+                .cloned()
+                .unwrap_or_else(|| Entry::new(table, Progress::default(), /* pin */ None));
             entry.partitions.clear();
             entry.closed_gap = None;
             let key = entry.key.as_ref().map(|key| key.in_copy(table));
             let leftovers = entry.leftovers.iter().map(Leftovers::in_copy).collect();
             (table.oid, Entry { progress: Progress::default(), pin, key, leftovers, ..entry })
         };
+
         let mut copy = Self {
             checkpoint: Checkpoint { source: Source::Tables, ..Checkpoint::default() },
             ..self.clone()
         };
-        copy.registry_mut().tables = catalog.tables.values().map(|table| entry(table)).collect();
+        copy.registry_mut().tables =
+            catalog.tables.values().map(|table| restored_entry(table)).collect();
         copy.keep_only_horizon_times();
         copy
     }
 }
 
+/// Whether the configuration lists the table by name, rather than through a pattern.
 fn is_listed(source: &PostgresConfig, name: &TableName) -> bool {
     source.tables.iter().any(|it| TableName::from(it) == *name)
 }

@@ -1,4 +1,10 @@
-//! Keeps the published rows of a polled partition published when it is detached and a pattern makes it a table of its own.
+//! Preserves the progress of a polled partition that is detached from its table.
+//!
+//! If a configured pattern matches the partition's name, it then becomes an outbox table of its own, and all its rows would be
+//! sent again. So the parent's entry in the state lists such partitions by OID, in [`TableEntry::partitions`]. The value is
+//! `None` while the parent's progress holds for the partition, and otherwise the progress at which the partition left.
+//!
+//! A table that is polled by its status column (`mark`) does not need this, because the rows carry their own status.
 
 use std::collections::BTreeSet;
 
@@ -6,39 +12,47 @@ use super::{Entry, Partitions, Pin, Repair, State};
 use crate::postgres::table::Table;
 
 impl State {
-    /// The [`Entry::partitions`] of a table whose round is about to end, if they change. The partitions in `attached` still
-    /// belonged to the table after the round had read it. The round may have missed the others.
+    /// Returns the table's new list of partitions, or `None` if it stays the same. Call this at the end of a pass of polling,
+    /// before the progress advances.
+    ///
+    /// The partitions in `attached` still belonged to the table after the pass had read it. The pass may have missed the
+    /// others, so those that are listed keep the progress from before it.
     pub fn changed_partitions(
         &self,
         table: &Table,
         attached: &BTreeSet<u32>,
     ) -> Option<Partitions> {
-        let entry = self.entry(table.oid).filter(|it| it.pin.is_none() && it.mark.is_none())?;
-        let each = table.matching_partitions.iter().filter_map(|&oid| {
+        let entry =
+            self.entry(table.oid).filter(|entry| entry.pin.is_none() && entry.mark.is_none())?;
+        let partitions = table.matching_partitions.iter().filter_map(|&oid| {
             if attached.contains(&oid) {
                 return Some((oid, None));
             }
-            let own = entry.partitions.get(&oid)?.clone();
-            Some((oid, own.or_else(|| Some(self.progress(table.oid)))))
+            let own_progress = entry.partitions.get(&oid)?.clone();
+            let progress = own_progress.unwrap_or_else(|| self.progress(table.oid));
+            Some((oid, Some(progress)))
         });
-        Some(each.collect()).filter(|partitions| *partitions != entry.partitions)
+        let partitions: Partitions = partitions.collect();
+        (partitions != entry.partitions).then_some(partitions)
     }
 
-    /// The first entry of a table that the relay has polled as a partition. Its backfill omits the published rows.
+    /// Builds the entry of a new table that the relay has polled as a partition, so that its backfill omits the processed rows.
+    /// Returns `None` if it was no such partition, or if its former parent's progress does not apply to it.
     pub(super) fn entry_of_detached(&self, table: &Table) -> Option<Entry> {
         let mut entries = self.registry.tables.iter();
-        let (&oid, root) = entries.find(|(_, it)| it.partitions.contains_key(&table.oid))?;
+        let (&root_oid, root) =
+            entries.find(|(_, entry)| entry.partitions.contains_key(&table.oid))?;
         if root.mark.is_some() || root.filter != table.filter {
             return None;
         }
-        let own = root.partitions.get(&table.oid)?.clone();
+        let own_progress = root.partitions.get(&table.oid)?.clone();
         Some(Entry {
             name: table.name.clone(),
-            progress: own.unwrap_or_else(|| self.progress(oid)),
+            progress: own_progress.unwrap_or_else(|| self.progress(root_oid)),
             pin: Some(Pin::new(Repair::Backfill, "it was detached from another table")),
             key: table.valid_shard_key().cloned(),
             partitions: Partitions::new(),
-            detached_from: Some((oid, root.name.clone())),
+            detached_from: Some((root_oid, root.name.clone())),
             ..root.clone()
         })
     }

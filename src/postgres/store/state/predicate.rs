@@ -1,4 +1,18 @@
-//! The state as SQL conditions on a table's rows.
+//! Translates the stored state into SQL conditions on a table's rows, so that the sources, retention and all commands agree on
+//! which rows are processed. Each of these conditions narrows the one before it:
+//!
+//! | Method | Rows |
+//! |---|---|
+//! | [`State::row_filter_sql`] | Those that are events of this relay |
+//! | [`State::selected_sql`] | Without those that a *selection*, such as `recover --where`, excludes from a backfill |
+//! | [`State::unprocessed_sql`] | Without the processed ones |
+//! | [`State::pending_sql`] | Without those that an unfinished read has settled |
+//!
+//! A read is a backfill or a *round*, which is one pass of polling over all tables in OID order. Its *cursor* is the last
+//! settled row, by the table's *order column* (an identity or serial column). A backfill's *target* is the range that it reads.
+//!
+//! If a table's entry has a `mark`, the table is polled by that status column, which then decides which rows are processed.
+//! Its `leftovers` record the rows that were not sent because they had another status, such as `failed`.
 
 use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, Source, State, Target};
 use crate::postgres::client::{HasSqlState as _, SqlState};
@@ -8,39 +22,45 @@ use crate::postgres::table::{Mark, OtherStatus, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
-/// A row's physical location as a number of 48 bits.
+/// An SQL expression for a row's `ctid` as a number of 48 bits: the block number, followed by 16 bits for the offset.
 const LOCATION: &str = "(((ctid::text::point)[0]::bigint << 16) + (ctid::text::point)[1]::bigint)";
 
 impl State {
-    /// The status column that defines the table's progress, if it still exists.
+    /// Returns the status column by which the table is polled, if there is one and it still exists.
     pub fn mark(&self, table: &Table) -> Option<&Mark> {
-        self.entry(table.oid)?.mark.as_ref().filter(|mark| table.has_column(&mark.column))
+        self.entry(table.oid)?
+            .mark
+            .as_ref()
+            .filter(|status_column| table.has_column(&status_column.column))
     }
 
-    /// Rows that are events of this relay.
+    /// Returns the condition for the rows that are events of this relay.
     pub fn events(&self, table: &Table) -> Condition {
         let filter = self.entry(table.oid).map_or(&table.filter, |entry| &entry.filter);
         filter.as_ref().map_or_else(Condition::always, Condition::from_sql)
     }
 
-    /// Rows that the relay no longer needs. Never NULL.
+    /// Returns the condition for the rows that the relay no longer needs. It is never NULL, and is false if the table was replaced.
     pub fn published(&self, table: &Table) -> Condition {
-        let is_published = match self.mark(table) {
-            Some(mark) => format!("({} OR {} IS NOT TRUE)", mark.is_sent(), self.events(table)),
+        let is_processed = match self.mark(table) {
+            Some(status_column) => {
+                format!("({} OR {} IS NOT TRUE)", status_column.is_sent(), self.events(table))
+            }
             None => format!("NOT {}", self.unpublished(table)),
         };
-        Condition::from_sql(format!("{} AND {is_published}", table.is_same()))
+        Condition::from_sql(format!("{} AND {is_processed}", table.is_same()))
     }
 
-    /// Rows that count as published, but were set to `unsent` after another status had kept them from being sent.
+    /// Returns the condition for the leftovers whose status has since been reset to the `unsent` value. They count as processed,
+    /// but were never sent. Returns `None` if no leftovers apply to the table.
     pub fn reset_rows(&self, table: &Table) -> Option<String> {
         let entry = self.entry(table.oid).filter(|entry| entry.mark.is_none())?;
-        let each = entry.leftovers.iter().filter_map(|it| it.reset_rows(table));
-        each.reduce(|all, next| format!("({all} OR {next})"))
+        let conditions = entry.leftovers.iter().filter_map(|it| it.reset_rows(table));
+        conditions.reduce(|all, next| format!("({all} OR {next})"))
     }
 
-    /// Whether [`State::reset_rows`] is incomplete, because the rows with another status are not recorded. Until they are,
-    /// no unsent row may be marked or deleted.
+    /// Whether [`State::reset_rows_sql`] is incomplete, because the leftovers are not recorded for the table's current columns.
+    /// Until they are, no row with the `unsent` status may be marked or deleted.
     pub fn lacks_leftovers(&self, table: &Table) -> bool {
         let Some(entry) = self.entry(table.oid).filter(|it| it.mark.is_none()) else {
             return false;
@@ -51,8 +71,9 @@ impl State {
                 || entry.leftovers.iter().any(|it| !it.applies_to(table)))
     }
 
-    /// Events that no operator has excluded.
+    /// Returns the condition for the events that no selection has excluded.
     pub fn selected(&self, table: &Table) -> Condition {
+        // A selection does not apply to rows beyond its `scope`. The newline ends any `--` comment in an operator's condition.
         let term = |Selection { condition, scope }: &Selection| match scope {
             Some(scope) => format!(" AND (({condition}\n) OR {})", scope.unpublished(table)),
             None => format!(" AND ({condition}\n)"),
@@ -62,82 +83,103 @@ impl State {
         Condition::from_sql(format!("{}{terms}", self.events(table)))
     }
 
-    /// Selected events that are not published.
+    /// Returns the condition for the selected events that are not processed.
     pub fn unsent(&self, table: &Table) -> Condition {
-        let is_unsent = self.mark(table).map_or_else(|| self.unpublished(table), Mark::is_unsent);
+        let is_unprocessed =
+            self.mark(table).map_or_else(|| self.unpublished(table), Mark::is_unsent);
         // `recover` stores this text and messages quote it, so it is one flat conjunction.
         let selected = self.selected(table);
-        let unsent = format!("{is_unsent} AND {}", selected.without_parentheses());
+        let unprocessed = format!("{is_unprocessed} AND {}", selected.without_parentheses());
         match self.unmarked(table) {
-            Some(is_delivered) => Condition::from_sql(format!("{unsent} AND NOT {is_delivered}")),
-            None => Condition::from_sql(unsent),
+            Some(is_delivered) => {
+                Condition::from_sql(format!("{unprocessed} AND NOT {is_delivered}"))
+            }
+            None => Condition::from_sql(unprocessed),
         }
     }
 
-    /// The rows of [`Entry::unmarked`](super::Entry::unmarked), if there are any.
+    /// Returns the condition for the rows that are processed but not marked, because they were locked when the relay began to poll
+    /// by the status column. Returns `None` if there are none.
     pub fn unmarked(&self, table: &Table) -> Option<String> {
-        let entry =
-            self.entry(table.oid).filter(|it| it.mark.is_some() && !it.unmarked.is_empty())?;
+        let entry = self
+            .entry(table.oid)
+            .filter(|entry| entry.mark.is_some() && !entry.unmarked.is_empty())?;
         // The identity comes first, so that the server hashes no other row's payload.
         Some(format!(
             "({} = ANY ({}) AND {} = ANY ({}))",
             table.identity(),
-            text_array(entry.unmarked.iter().map(|it| &it.0)),
+            text_array(entry.unmarked.iter().map(|(identity, _)| identity)),
             table.event_hash(),
-            text_array(entry.unmarked.iter().map(|it| &it.1))
+            text_array(entry.unmarked.iter().map(|(_, event_hash)| event_hash))
         ))
     }
 
-    /// The unsent rows and, if the target says so, the later rows of their keys. The server evaluates the subquery only for a
-    /// page that meets a published row.
+    /// Returns the condition for the rows that a backfill sends. These are the unprocessed rows and, if `target.repeats_keys` is
+    /// set, all later rows of their keys, so that each key ends on its newest event.
     pub fn to_backfill(&self, table: &Table, target: &Target) -> String {
-        let unsent = self.unsent(table);
-        let (true, Some(order), Some((first, last)), Some(hash)) =
-            (target.repeats_keys, table.order_sql(), target.range, table.infallible_key_hash())
+        let unprocessed = self.unsent(table);
+        if !target.repeats_keys {
+            return unprocessed.to_string();
+        }
+        let (Some(order), Some((first, last)), Some(hash)) =
+            (table.order_sql(), target.range, table.infallible_key_hash())
         else {
-            return unsent.to_string();
+            return unprocessed.to_string();
         };
+
+        // The subquery maps each key to the order value of its first unprocessed row. The server evaluates it only for a page that
+        // contains a processed row.
         let key = format!("concat({hash})");
         format!(
-            "({unsent} OR {} AND {order} > ((
+            "({unprocessed} OR {} AND {order} > ((
                  SELECT jsonb_object_agg(key, first)
                  FROM (SELECT {key} AS key, min({order}) AS first FROM {}
-                       WHERE {unsent} AND {order} BETWEEN {first} AND {last} GROUP BY 1) AS keys) ->> {key})::bigint)",
+                       WHERE {unprocessed} AND {order} BETWEEN {first} AND {last} GROUP BY 1) AS keys) ->> {key})::bigint)",
             self.selected(table),
             table.name.sql()
         )
     }
 
-    /// The same, without the rows that a round or backfill in progress has settled.
+    /// Returns the condition for the unprocessed events, without those that an unfinished round or backfill has settled.
     pub fn pending(&self, table: &Table) -> Condition {
-        let passed = self.passed_by_round(table).or_else(|| self.passed_by_backfill(table));
-        match passed.filter(|_| self.mark(table).is_none()) {
-            Some(passed) => {
-                Condition::from_sql(format!("{} AND ({passed}) IS NOT TRUE", self.unsent(table)))
+        let settled = self.passed_by_round(table).or_else(|| self.passed_by_backfill(table));
+        match settled {
+            Some(settled) if self.mark(table).is_none() => {
+                Condition::from_sql(format!("{} AND ({settled}) IS NOT TRUE", self.unsent(table)))
             }
-            None => self.unsent(table),
+            _ => self.unsent(table),
         }
     }
 
-    /// Names the stored conditions if `failure` is about an undefined column.
+    /// If `failure` is about an undefined column, adds a fix that quotes the table's stored SQL conditions, which may use it.
     pub fn with_condition_fix(&self, oid: u32, failure: Failure) -> Failure {
-        let Some(entry) = self.entry(oid).filter(|_| failure.is(SqlState::UNDEFINED_COLUMN)) else {
+        let Some(entry) = self.entry(oid) else { return failure };
+        if !failure.is(SqlState::UNDEFINED_COLUMN) {
             return failure;
-        };
-        let selections =
-            entry.pin.iter().flat_map(|pin| &pin.selections).filter(|it| it.condition != "true");
-        let selections = selections
-            .map(|it| format!("restore the columns of `{}` until the backfill ends", it.condition));
-        let filter = entry.filter.iter().map(|it| format!("restore the columns of the stored row filter `{it}`, or remove it with `{INIT} --prune`"));
-        let fix = selections.chain(filter).collect::<Vec<_>>().join("; ");
+        }
+
+        let selections = entry
+            .pin
+            .iter()
+            .flat_map(|pin| &pin.selections)
+            .filter(|selection| selection.condition != "true");
+        let selection_fixes = selections.map(|selection| {
+            format!("restore the columns of `{}` until the backfill ends", selection.condition)
+        });
+        let filter_fix = entry.filter.iter().map(|filter| {
+            format!("restore the columns of the stored row filter `{filter}`, or remove it with `{INIT} --prune`")
+        });
+        let fix = selection_fixes.chain(filter_fix).collect::<Vec<_>>().join("; ");
         if fix.is_empty() { failure } else { failure.fix(fix) }
     }
 
-    /// Excludes the rows that the table's backfill has settled, in a form that also holds for the table's root.
+    /// Returns a selection that excludes the rows that the table's backfill has settled, or `None` without a valid cursor by the
+    /// order column. It tests `tableoid`, so it can be applied to a table of which this one has become a partition.
     pub(super) fn after_cursor(&self, table: &Table) -> Option<Selection> {
         let entry = self.entry(table.oid).filter(|it| it.order == table.order_number())?;
         let cursor = self.checkpoint.backfill.as_ref();
-        let cursor = cursor.filter(|it| it.oid == table.oid && it.phase == Phase::Ordered)?;
+        let cursor =
+            cursor.filter(|cursor| cursor.oid == table.oid && cursor.phase == Phase::Ordered)?;
         let condition = format!(
             "(tableoid = ANY (ARRAY{:?}::oid[]) AND {} <= {}) IS NOT TRUE",
             table.members,
@@ -150,9 +192,10 @@ impl State {
         })
     }
 
-    /// Rows that the table's progress does not cover. Never NULL.
+    /// Returns the condition for the rows that the table's progress does not cover. It is never NULL.
     fn unpublished(&self, table: &Table) -> String {
         let own = self.progress(table.oid).unpublished(table);
+        // A partition that used to be a table of its own has its own progress, which the pin has inherited.
         let case = |Inherited { members, progress }: &Inherited| {
             format!(
                 "WHEN tableoid = ANY (ARRAY{members:?}::oid[]) THEN {} ",
@@ -164,27 +207,34 @@ impl State {
         if cases.is_empty() { own } else { format!("(CASE {cases}ELSE {own} END)") }
     }
 
+    /// Returns the condition for the rows that the unfinished round has settled, or `None` if it has not read this table.
     fn passed_by_round(&self, table: &Table) -> Option<String> {
-        let RoundCursor { to, oid, after } = self.checkpoint.round.as_ref()?;
+        let RoundCursor { to: snapshot, oid: cursor_oid, after } =
+            self.checkpoint.round.as_ref()?;
         let (xid, order) = table.transaction_columns()?;
-        let is_visible = format!("pg_visible_in_snapshot({xid}, '{to}')");
+        let is_visible = format!("pg_visible_in_snapshot({xid}, '{snapshot}')");
         match after {
-            Some(after) if table.oid == *oid => {
+            Some(after) if table.oid == *cursor_oid => {
                 Some(format!("{is_visible} AND ({order} > {after}) IS NOT TRUE"))
             }
-            _ => (table.oid <= *oid && self.entry(table.oid)?.pin.is_none()).then_some(is_visible),
+            _ => {
+                let is_complete = table.oid <= *cursor_oid && self.entry(table.oid)?.pin.is_none();
+                is_complete.then_some(is_visible)
+            }
         }
     }
 
+    /// Returns the condition for the rows that the table's backfill has settled: its earlier phases, and this one up to the cursor.
     fn passed_by_backfill(&self, table: &Table) -> Option<String> {
         let BackfillCursor { phase, after, .. } =
             self.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid)?;
         let target = self.pin_of(table.oid)?.target.as_ref()?;
-        let earlier = [Phase::Stable, Phase::Recent].into_iter().take_while(|it| it != phase);
+        let earlier_phases =
+            [Phase::Stable, Phase::Recent].into_iter().take_while(|it| it != phase);
         let current = after.map(|after| {
             format!("{} AND {} <= {after}", phase.rows(table, target), phase.key(table, target))
         });
-        earlier
+        earlier_phases
             .map(|it| it.rows(table, target))
             .chain(current)
             .reduce(|all, next| format!("{all} OR {next}"))
@@ -192,16 +242,18 @@ impl State {
 }
 
 impl Target {
-    /// An SQL condition for the rows that the backfill reads.
+    /// Returns an SQL condition for the rows within the target. Rows without an order value are in it if `has_unordered` is set.
     pub fn rows(&self, table: &Table) -> String {
         let order = Phase::Ordered.key(table, self);
-        let (first, last) = self.range.unwrap_or((1, 0));
+        let empty_range = (1, 0);
+        let (first, last) = self.range.unwrap_or(empty_range);
         format!("coalesce({order} BETWEEN {first} AND {last}, {})", self.has_unordered)
     }
 }
 
 impl Phase {
-    /// An SQL condition for the phase's rows.
+    /// Returns an SQL condition for the rows that this phase of a backfill reads. The first two phases divide the rows without an
+    /// order value by whether their `xmin` precedes the target's progress horizon.
     pub fn rows(self, table: &Table, target: &Target) -> String {
         let order = table.order_sql().unwrap_or("NULL".to_owned());
         match self {
@@ -211,11 +263,12 @@ impl Phase {
         }
     }
 
-    /// Their sort key.
+    /// Returns the SQL expression by which this phase sorts its rows.
     pub fn key(self, table: &Table, target: &Target) -> String {
         match self {
             Self::Stable => LOCATION.to_owned(),
             Self::Recent => {
+                // This sorts by `xmin` and then by `ctid`, which occupies the lower 48 bits.
                 format!("({}::numeric * {} + {LOCATION})", target.progress.version(), 1_u64 << 48)
             }
             Self::Ordered => table.order_sql().unwrap_or("NULL::bigint".to_owned()),
