@@ -1,7 +1,11 @@
-//! Reads a relay's two rows in `pgoutbox.relay`.
+//! Reads a relay's two rows in `pgoutbox.relay`, and decides how much of the state in them can be relied on.
 //!
-//! The first row holds the epoch, the lease and a format 1 mirror of the progress. The second, `<slot>/state`, holds the
-//! checkpoint in `polled`, the registry in `resend`, and its writer's transaction in `epoch`. So format 2 needs no DDL.
+//! The *first row* is named after the slot. It holds the *epoch*, which every takeover increments, and the *mirror*: a copy of
+//! the progress in format 1, the storage format of earlier releases. After a downgrade, such a release updates only this row.
+//!
+//! The *state row*, `<slot>/state`, holds the current format 2. It reuses the columns, so that an upgrade needs no DDL:
+//! `polled` is the *checkpoint* (the position and shared progress), `resend` is the *registry* (one entry per table), and
+//! `epoch` is the ID of the transaction that wrote the row.
 
 use std::sync::Arc;
 
@@ -19,7 +23,8 @@ use crate::primitives::failure::Failure;
 
 const DOING: &str = "reading `pgoutbox.relay`";
 
-// By way of JSON, because the columns depend on the format.
+/// Selects the [`JoinedRows`] of the relay `$1`, or of all relays if that is NULL. The rows are converted to JSON, because
+/// older formats lack some columns. `$is_original$` is replaced with [`is_original_sql`].
 const READ: &str = "\
 SELECT first || jsonb_build_object(
            'created_at', relay.created_at::text, 'published_at', (first ->> 'published_at')::timestamptz::text,
@@ -37,10 +42,11 @@ LATERAL to_jsonb(relay) AS first, LATERAL to_jsonb(state) AS second
 WHERE relay.slot = coalesce($1, relay.slot) AND relay.slot NOT LIKE '%/state'
 ORDER BY relay.slot";
 
-/// An SQL condition that the state row `row` was written in this database, by the transaction `writer`.
+/// Returns an SQL condition that the state row with the alias `row` was written in this database, by the transaction `writer`.
 ///
-/// Its `xmin` survives freezing, VACUUM FULL and `pg_upgrade`, but not a dump and restore. An online repack changes it too,
-/// which is accepted on the server that the relay's first row names.
+/// The row's `xmin` must be the lower 32 bits of `writer`. It survives freezing, VACUUM FULL and `pg_upgrade`, but not a dump
+/// and restore. An online repack changes it too. So a row that a rewrite has copied is also accepted, if the relay's first row
+/// (`head`) has this server's identifier and, in `home`, this table's OID.
 pub(super) fn is_original(row: &str, writer: &str) -> String {
     format!(
         "({row}.xmin::text::bigint = {writer} & 4294967295
@@ -52,31 +58,40 @@ pub(super) fn is_original(row: &str, writer: &str) -> String {
     )
 }
 
+/// The content of one relay's rows.
 #[derive(Clone, Debug)]
 pub struct Stored {
+    /// The first row.
     pub row: RelayRow,
-    /// The state was written in this database, not brought by a dump.
+    /// Whether the state was written in this database. If it came from a dump, its OIDs, snapshots and positions mean nothing.
     pub is_trusted: bool,
-    /// The identifier of the connected server.
+    /// The system identifier of the connected server.
     pub system: String,
-    /// Format 2, which may be outdated after a rollback.
+    /// The content of the state row, if there is one. It is outdated if an earlier release has run since.
     pub(super) documents: Option<State>,
+    /// The ID of the transaction that wrote the state row, if there is one.
     pub(super) writer: Option<i64>,
 }
 
+/// A relay's rows as JSON, which is parsed only after the format is known to be supported.
 #[derive(Deserialize)]
 struct JoinedRows {
+    /// The first row.
     row: Box<RawValue>,
     format: u32,
+    /// Whether `pgoutbox.relay` still has the OID that the first row recorded, if it recorded one.
     is_home: bool,
+    /// The system identifier of the connected server.
     system: String,
     checkpoint: Option<String>,
     registry: Option<Box<RawValue>>,
+    /// The ID of the transaction that wrote the state row.
     writer: Option<i64>,
+    /// The result of [`is_original_sql`].
     is_original: bool,
 }
 
-/// The fields that every format keeps, in the first row and in the checkpoint.
+/// The fields that can be read in any format: the first row's `slot`, and the checkpoint's format `version`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Header {
@@ -89,13 +104,13 @@ impl Stored {
         Ok(Self::select(session, Some(slot)).await?.pop())
     }
 
-    /// Every relay of the database. Fails if one has a newer format, so that its progress is unknown.
+    /// Reads every relay of the database. Fails if one has a newer format, because its progress is then unknown.
     pub async fn all(session: &SqlSession) -> Result<Vec<Self>, Failure> {
-        Self::select(session, None).await
+        Self::select(session, /* slot */ None).await
     }
 
     async fn select(session: &SqlSession, slot: Option<&str>) -> Result<Vec<Self>, Failure> {
-        if table_state(session, "relay", &[]).await? == TableState::Missing {
+        if table_state(session, "relay", /* required_columns */ &[]).await? == TableState::Missing {
             return Ok(Vec::new());
         }
         let sql =
@@ -103,64 +118,82 @@ impl Stored {
         session.read(DOING, &sql, &[&slot]).await?.into_iter().map(JoinedRows::parse).collect()
     }
 
-    /// The format 2 state, unless a format 1 binary has run since it was written.
+    /// Returns the content of the state row, unless a format 1 release has run since it was written.
     pub fn current(&self) -> Option<&State> {
         self.documents.as_ref().filter(|state| state.checkpoint.epoch == Some(self.row.epoch))
     }
 
-    /// What is known about the tables of `catalog`. `own` is the relay's configuration, if it is known.
-    pub fn state(&self, catalog: &Catalog, own: Option<&PostgresConfig>) -> State {
-        let state = self.unverified(catalog, own);
+    /// Returns the state to use for the tables of `catalog`, whichever format was written last. Untrusted state loses its
+    /// progress. `config` is the relay's configuration, if it is known.
+    pub fn state(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
+        let state = self.unverified(catalog, config);
         if self.is_trusted { state } else { state.in_copy(catalog) }
     }
 
-    /// The same without the test for a copy.
-    pub fn unverified(&self, catalog: &Catalog, own: Option<&PostgresConfig>) -> State {
+    /// Like [`Self::effective_state`], but keeps the progress even if the state is not trusted.
+    pub fn unverified(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
         if let Some(state) = self.current() {
             return state.clone();
         }
-        let mut state = self.row.import(catalog, own);
-        let Some(earlier) = &self.documents else { return state };
-        // A format 1 binary proves nothing about pinned tables, and forgets those that it does not read.
-        let imported = std::mem::replace(&mut state.registry, Arc::clone(&earlier.registry));
-        let mut kept = earlier.clone();
-        kept.pin_all(Repair::Backfill, "an earlier release ran without reading it");
+        let mut state = self.row.import(catalog, config);
+        let Some(before_downgrade) = &self.documents else { return state };
+
+        // A format 1 release has run after a downgrade. It forgets the tables that it does not read, so the result starts from the
+        // registry before the downgrade, with every table pinned.
+        let imported =
+            std::mem::replace(&mut state.registry, Arc::clone(&before_downgrade.registry));
+        let mut all_pinned = before_downgrade.clone();
+        all_pinned.pin_all(Repair::Backfill, "an earlier release ran without reading it");
         let tables = &mut state.registry_mut().tables;
-        tables.clone_from(&kept.registry.tables);
-        for (oid, entry) in
-            imported.tables.iter().filter(|(oid, _)| earlier.pin_of(**oid).is_none())
-        {
-            let filter = entry.filter.clone().or_else(|| earlier.entry(*oid)?.filter.clone());
-            let name = earlier.entry(*oid).unwrap_or(entry).name.clone();
-            // A table that was owed before the rollback may have rows that the old binary passed over.
-            if earlier.entry(*oid).is_some() || !earlier.registry.matches(&name) {
-                // The mirror has only the oldest progress of all tables.
-                let is_rewound =
-                    entry.pin.as_ref().is_some_and(|pin| pin.repair == Repair::Requested);
-                let progress = if is_rewound {
-                    entry.progress.clone()
-                } else {
-                    entry.progress.max(&earlier.progress(*oid))
-                };
-                tables.insert(*oid, Entry { filter, name, progress, ..entry.clone() });
+        tables.clone_from(&all_pinned.registry.tables);
+
+        // The imported entries replace those, except for tables that were already pinned, about which format 1 proves nothing.
+        for (oid, entry) in &imported.tables {
+            if before_downgrade.pin_of(*oid).is_some() {
+                continue;
             }
+            let filter =
+                entry.filter.clone().or_else(|| before_downgrade.entry(*oid)?.filter.clone());
+            let name = before_downgrade.entry(*oid).unwrap_or(entry).name.clone();
+
+            // A table that was configured but had no entry yet still needed its first backfill, which the earlier release did not run.
+            // It gets no entry, so that it still counts as new.
+            if before_downgrade.entry(*oid).is_none() && before_downgrade.registry.matches(&name) {
+                continue;
+            }
+
+            // The mirror has only the oldest progress of all tables, so the table's own may be later. That does not count if the
+            // earlier release was in the middle of a read, which may have been asked to go further back.
+            let is_rewound = entry.pin.as_ref().is_some_and(|pin| pin.repair == Repair::Requested);
+            let progress = if is_rewound {
+                entry.progress.clone()
+            } else {
+                entry.progress.max(&before_downgrade.progress(*oid))
+            };
+            tables.insert(*oid, Entry { filter, name, progress, ..entry.clone() });
         }
+
+        // The earlier release stored no receipts.
         state.expect_no_receipts();
         state
     }
 
-    /// The tables that the state refers to.
+    /// Returns the OIDs of the tables in the state row, and of those in the mirror if a format 1 release wrote last.
     pub fn oids(&self) -> Vec<u32> {
-        let streamed = self.row.streamed().map(|(_, oid)| oid).filter(|_| self.current().is_none());
-        self.documents.iter().flat_map(State::oids).chain(streamed).collect()
+        let mut oids = self.documents.as_ref().map(State::oids).unwrap_or_default();
+        if self.current().is_none() {
+            oids.extend(self.row.streamed().map(|(_, oid)| oid));
+        }
+        oids
     }
 
+    /// Returns whether the relay currently reads the slot or the tables.
     pub fn source(&self) -> Source {
         let mirrored = if self.row.polls() { Source::Tables } else { Source::Slot };
         self.current().map_or(mirrored, |state| state.checkpoint.source)
     }
 
-    /// The server has a new system identifier: it was upgraded, or this is a copy.
+    /// Whether the server has another system identifier than the stored one, after `pg_upgrade` or in a logical copy.
     pub fn has_moved(&self) -> bool {
         self.row.system_identifier != self.system
     }
@@ -173,22 +206,32 @@ impl JoinedRows {
         let header = |text: &str| serde_json::from_str::<Header>(text).unwrap_or_default();
         let version = self.checkpoint.as_deref().map_or(0, |it| header(it).version);
         require_supported(&header(self.row.get()).slot, version.max(self.format))?;
+
         let row: RelayRow = serde_json::from_str(self.row.get()).map_err(invalid)?;
-        let mut documents = None;
+        let mut saved_state = None;
         if let Some((checkpoint, registry)) = self.checkpoint.zip(self.registry) {
             let checkpoint = serde_json::from_str(&checkpoint).map_err(invalid)?;
-            documents = Some(State {
+            saved_state = Some(State {
                 checkpoint,
                 registry: Arc::new(serde_json::from_str(registry.get()).map_err(invalid)?),
             });
         }
-        // The first row was deleted and created anew, which starts the relay afresh.
-        documents.take_if(|state| row.epoch == 0 && state.checkpoint.epoch > Some(0));
-        let is_original = match documents {
+        // If the epoch has gone back to 0, the first row was deleted and created again. The state row is then a previous relay's.
+        saved_state.take_if(|state| {
+            row.epoch == 0 && state.checkpoint.epoch.is_some_and(|epoch| epoch > 0)
+        });
+
+        let is_original = match saved_state {
             Some(_) => self.is_original,
             None => row.system_identifier == self.system,
         };
         let is_trusted = State::is_trusted(is_original && self.is_home);
-        Ok(Stored { row, is_trusted, system: self.system, documents, writer: self.writer })
+        Ok(Stored {
+            row,
+            is_trusted,
+            system: self.system,
+            documents: saved_state,
+            writer: self.writer,
+        })
     }
 }

@@ -1,4 +1,8 @@
-//! Rows that no slot will bring.
+//! Counts a relay's unprocessed rows when its slot cannot deliver them, and words the failures and fixes that lead the operator
+//! to `pgoutbox recover`. The messages say *published* for processed.
+//!
+//! A row is *unsendable* if PostgreSQL fails when it sends the row to a client, for example because a value cannot be converted
+//! to UTF-8. Such a row stops the stream, and `recover --without ID` excludes it from the backfill.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +14,7 @@ use super::View;
 use super::state::State;
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::table::{Catalog, PgSnapshot, Table};
 use crate::primitives::advice::RECOVER;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -22,25 +26,25 @@ struct CountedRows {
     rows: u64,
 }
 
-/// Events that one command leaves out at most.
+/// How many unsendable rows a suggested `recover` command excludes at most.
 const MOST: usize = 20;
 
-/// Rows that are not known to be published, of one relay.
+/// A summary of one relay's unprocessed rows.
 #[derive(Clone, Debug)]
 pub struct Unsent {
-    /// With the SQL condition for these rows.
+    /// Each table, with the SQL condition for its unprocessed rows.
     tables: Vec<(Arc<Table>, String)>,
-    /// Whether there may be events that are in no table.
+    /// Whether the relay also reads logical messages, which no backfill can recover.
     has_messages: bool,
     mode: SourceMode,
-    /// How many, or why they could not be counted.
+    /// The number of rows, or the reason why they could not be counted.
     count: Result<u64, String>,
-    /// Which rows they are, if one description fits all tables.
+    /// A description of the rows, such as `committed after …`, if the same one applies to all tables.
     extent: Option<String>,
 }
 
 impl Unsent {
-    /// Counts them in all configured tables. Without stored state, that is every row.
+    /// Counts the unprocessed rows of all configured tables. Without stored state (`view`), that is every row.
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -48,35 +52,42 @@ impl Unsent {
     ) -> Result<Self, Failure> {
         let (state, tables) = match view {
             Some(view) => (view.state.clone(), view.catalog.tables.clone()),
-            None => (State::default(), Catalog::read(session, source, Vec::new()).await?.tables),
+            None => (
+                State::default(),
+                Catalog::read(session, source, /* no other table OIDs */ Vec::new()).await?.tables,
+            ),
         };
         Ok(Self::count_in(session, source, &state, tables.into_values().collect()).await)
     }
 
-    /// Counts them in `tables`. Rows that cannot be counted are no error.
+    /// Counts the unprocessed rows of `tables`. If that fails, the result reports an unknown number.
     pub async fn count_in(
         session: &SqlSession,
         source: &PostgresConfig,
         state: &State,
         tables: Vec<Arc<Table>>,
     ) -> Self {
-        let shared = &state.checkpoint.progress.snapshot;
-        let snapshots = || {
-            tables.iter().map(|table| {
+        // Tests the snapshot that sees each table's processed rows. A table has no single such snapshot, and fails the test, if some
+        // of its partitions have their own progress, or if it is polled by its status column.
+        let all_snapshots = |test: &dyn Fn(&PgSnapshot) -> bool| {
+            tables.iter().all(|table| {
                 let is_uniform = state.pin_of(table.oid).is_none_or(|pin| pin.inherited.is_empty());
-                (is_uniform && state.mark(table).is_none())
-                    .then(|| state.progress(table.oid).snapshot)
+                is_uniform
+                    && state.mark(table).is_none()
+                    && test(&state.progress(table.oid).snapshot)
             })
         };
-        let extent = match &state.checkpoint.at {
-            _ if snapshots().all(|it| it.is_some_and(|it| it.is_empty())) => {
-                Some("all existing rows".to_owned())
-            }
-            Some(at) if snapshots().all(|it| it.is_some_and(|it| it.covers(shared))) => {
-                Some(format!("committed after {at}"))
-            }
-            _ => None,
+        let checkpoint_snapshot = &state.checkpoint.progress.snapshot;
+        let extent = if all_snapshots(&PgSnapshot::is_empty) {
+            Some("all existing rows".to_owned())
+        } else if let Some(checkpoint_time) = &state.checkpoint.at
+            && all_snapshots(&|snapshot| snapshot.covers(checkpoint_snapshot))
+        {
+            Some(format!("committed after {checkpoint_time}"))
+        } else {
+            None
         };
+
         let tables: Vec<_> = tables
             .iter()
             .map(|table| (Arc::clone(table), state.pending(table).to_string()))
@@ -84,7 +95,7 @@ impl Unsent {
         let mut count = Ok(0);
         for (table, condition) in &tables {
             let Ok(sum) = count else { break };
-            let counted = count_rows(session, table, condition, None).await;
+            let counted = count_rows(session, table, condition, /* limit */ None).await;
             count = counted
                 .map(|rows| sum + rows)
                 .map_err(|failure| format!("`{}`: {failure}", table.name));
@@ -92,16 +103,17 @@ impl Unsent {
         Self { tables, has_messages: !source.messages.is_empty(), mode: source.mode, count, extent }
     }
 
+    /// Whether the rows could be counted, and there are none.
     pub fn is_none(&self) -> bool {
         matches!(self.count, Ok(0))
     }
 
-    /// `12 rows`.
+    /// Formats the count for a message, as in `12 rows`.
     pub fn rows(&self) -> String {
         self.count.as_ref().map_or("an unknown number of rows".to_owned(), |it| counted(*it, "row"))
     }
 
-    /// What no statement can bring back.
+    /// Returns a warning about lost logical messages to append to a fix. It is empty if the relay reads none.
     fn lost_messages(&self) -> &'static str {
         match self.has_messages {
             true => {
@@ -112,7 +124,7 @@ impl Unsent {
         }
     }
 
-    /// What was there and cannot be sent, as far as anybody can tell.
+    /// Describes the events that a backfill cannot recover. Returns `None` if the relay reads neither tables nor messages.
     pub fn lost(&self) -> Option<String> {
         let messages = match self.has_messages {
             true => {
@@ -125,7 +137,7 @@ impl Unsent {
             .then(|| format!("any rows that were deleted before they were published{messages}"))
     }
 
-    /// What to type where a new slot is needed: the rows are read from the table, and that knows where to begin.
+    /// Returns the fix for a relay that cannot continue from its position: `recover`, which backfills from the stored progress.
     pub fn fix(&self) -> String {
         let source = if self.mode == SourceMode::Wal { "on a new slot" } else { "polling" };
         format!(
@@ -134,38 +146,39 @@ impl Unsent {
         )
     }
 
-    /// The failure of a session that ended, as `why` says, at a row that the server cannot send. Names all such rows: the
-    /// way around one of them would end at the next.
+    /// Builds the failure to report after a session has ended with `cause` at an unsendable row. The fix excludes further such
+    /// rows too, because the recovery would otherwise stop at the next one. `Err` means that the search failed.
     pub async fn unsendable(
         &self,
         session: &SqlSession,
-        why: &Failure,
+        cause: &Failure,
     ) -> Result<Failure, Failure> {
         let mut events = Vec::new();
         for (table, condition) in &self.tables {
-            let mut wanted = condition.clone();
+            let mut remaining_rows = condition.clone();
             while events.len() < MOST
-                && let Some(id) = first_unsendable(session, table, &wanted).await?
+                && let Some(id) = first_unsendable(session, table, &remaining_rows).await?
             {
-                wanted = format!("{wanted} AND {}", table.other_than(&id));
+                remaining_rows = format!("{remaining_rows} AND {}", table.other_than(&id));
                 events.push((&table.name, id));
             }
         }
+
         let lost = self.lost_messages();
         let Some((table, id)) = events.first() else {
-            return Ok(Failure::definite(format!("{why}; the row is no longer in its table"))
+            return Ok(Failure::definite(format!("{cause}; the row is no longer in its table"))
                 .fix(format!("`{RECOVER}` backfills the remaining rows{lost}")));
         };
         let without = events.iter().flat_map(|(_, id)| ["--without", id.as_str()]);
         let recover = RECOVER.with(without);
-        Ok(Failure::definite(format!("event `{id}` of `{table}`: {why}")).fix(format!(
+        Ok(Failure::definite(format!("event `{id}` of `{table}`: {cause}")).fix(format!(
             "`{recover}` backfills all other rows; correct the excluded events and insert them \
              again{lost}"
         )))
     }
 }
 
-/// `12 rows are not known to be published, all committed after 2026-12-17 …`
+/// Formats a sentence such as `12 rows are not known to be published (committed after 2026-12-17 …)`.
 impl fmt::Display for Unsent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.count {
@@ -175,27 +188,32 @@ impl fmt::Display for Unsent {
             Err(reason) => write!(f, "an unknown number of rows ({reason}) is")?,
         }
         f.write_str(" not known to be published")?;
-        self.extent.iter().try_for_each(|extent| write!(f, " ({extent})"))
+        if let Some(extent) = &self.extent {
+            write!(f, " ({extent})")?;
+        }
+        Ok(())
     }
 }
 
-/// Counts rows for up to 5 seconds. Rows that a policy hides are an error.
+/// Counts the rows that meet the SQL `condition`, up to `limit`. Fails after 5 seconds, or if row-level security would hide rows.
 pub async fn count_rows(
     session: &SqlSession,
     table: &Table,
     condition: &str,
-    most: Option<u64>,
+    limit: Option<u64>,
 ) -> Result<u64, Failure> {
     let sql = format!(
         "SELECT count(*) AS rows FROM (SELECT FROM {} WHERE {condition} LIMIT {}) AS counted",
         table.name.sql(),
-        most.map_or("ALL".to_owned(), |most| most.to_string())
+        limit.map_or("ALL".to_owned(), |limit| limit.to_string())
     );
     let CountedRows { rows } = session.fetch_one("counting rows", Limits::COUNT, &sql).await?;
     Ok(rows)
 }
 
-/// The tables that `recover --without id` refers to. Tenants can share IDs, so an unsendable row takes precedence.
+/// Returns the OIDs of the tables that `recover --without id` refers to, which have an unprocessed row with that ID.
+///
+/// Tables can share IDs, so those in which the row is unsendable take precedence. Otherwise several matches are an error.
 pub async fn tables_with_event(
     session: &SqlSession,
     view: &View,
@@ -203,18 +221,26 @@ pub async fn tables_with_event(
 ) -> Result<Vec<u32>, Failure> {
     let mut found = Vec::new();
     let mut unsendable = Vec::new();
-    for table in
-        view.catalog.tables.values().filter(|it| it.may_select() && it.check_shape().is_ok())
-    {
-        let row = format!("{} AND NOT {}", view.state.unsent(table), table.other_than(id));
-        let sql = format!("SELECT FROM {} WHERE {row} LIMIT 1", table.name.sql());
+    let readable_tables = view
+        .catalog
+        .tables
+        .values()
+        .filter(|table| table.may_select() && table.check_shape().is_ok());
+    for table in readable_tables {
+        let condition = format!("{} AND NOT {}", view.state.unsent(table), table.other_than(id));
+        let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", table.name.sql());
         if session.has_rows(&format!("reading `{}`", table.name), Limits::SCAN, &sql).await? {
             found.push(table);
-            unsendable.extend(first_unsendable(session, table, &row).await?.map(|_| table.oid));
+            if first_unsendable(session, table, &condition).await?.is_some() {
+                unsendable.push(table.oid);
+            }
         }
     }
+
+    if !unsendable.is_empty() {
+        return Ok(unsendable);
+    }
     match &found[..] {
-        _ if !unsendable.is_empty() => Ok(unsendable),
         [first, second, ..] => Err(Failure::fixable(format!(
             "tables `{}` and `{}` both have an unpublished event `{id}`",
             first.name, second.name
@@ -224,29 +250,40 @@ pub async fn tables_with_event(
     }
 }
 
-/// The ID of the first row that meets `condition` and that the server cannot send.
+/// Returns the ID of the first unsendable row that meets `condition`. It reads whole rows until the server fails, and then
+/// selects only the ID at that offset.
 async fn first_unsendable(
     session: &SqlSession,
     table: &Table,
     condition: &str,
 ) -> Result<Option<String>, Failure> {
-    let doing = format!("reading `{}`", table.name);
+    let context = format!("reading `{}`", table.name);
     let order = table.order_sql().unwrap_or("ctid".to_owned());
-    let rows = format!("FROM {} WHERE {condition} ORDER BY {order}", table.name.sql());
-    let Some(sent) = session.sent_before_error(&doing, &format!("SELECT * {rows}")).await? else {
+    let clauses = format!("FROM {} WHERE {condition} ORDER BY {order}", table.name.sql());
+    let Some(sent_count) =
+        session.sent_before_error(&context, &format!("SELECT * {clauses}")).await?
+    else {
         return Ok(None);
     };
-    let sql = format!("SELECT {}::text {rows} OFFSET {sent} LIMIT 1", escape_identifier(&table.id));
-    Ok(session.query_opt(&doing, &sql, &[]).await?.and_then(|row| row.get(0)))
+    let sql = format!(
+        "SELECT {}::text {clauses} OFFSET {sent_count} LIMIT 1",
+        escape_identifier(&table.id)
+    );
+    Ok(session.query_opt(&context, &sql, &[]).await?.and_then(|row| row.get(0)))
 }
 
-/// The failure to report if a stream ends with [a missing publication](publication::is_missing) though the catalogue has the
-/// publication: it was made after the slot's position.
-pub fn made_after_slot(publication: &str, slot: &str, position: Lsn, unsent: &Unsent) -> Failure {
+/// Returns the failure to report if the stream says that the publication does not exist, although the catalog has it.
+/// That happens if it was created after the slot's position.
+pub fn made_after_slot(
+    publication: &str,
+    slot: &str,
+    position: Lsn,
+    unprocessed: &Unsent,
+) -> Failure {
     Failure::definite(format!(
         "publication `{publication}` was created after the position of slot `{slot}` \
          ({position}), so the server cannot decode from there; nothing was confirmed, and \
-         {unsent}"
+         {unprocessed}"
     ))
-    .fix(format!("{}; `{RECOVER} --skip` skips all existing rows", unsent.fix()))
+    .fix(format!("{}; `{RECOVER} --skip` skips all existing rows", unprocessed.fix()))
 }

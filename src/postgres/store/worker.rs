@@ -1,8 +1,10 @@
-//! Reads and writes `pgoutbox.parked` and stores receipts for the relay, one job after the other, so that the relay never waits for it.
+//! Implements the relay's store for PostgreSQL: a background task that reads and writes `pgoutbox.parked` and stores receipts.
+//! It runs one job after the other, so that the relay never waits for the database.
 //!
 //! Between jobs, it tells the relay when its writes have become [durable](super::durability).
 //!
-//! The connection is opened by the first job. With receipts it stays open, because a full server would not provide another.
+//! The connection is opened by the first job. If receipts are stored, it stays open, because a server that has reached
+//! `max_connections` would not provide another.
 
 use std::time::Duration;
 
@@ -25,15 +27,15 @@ use crate::relay::parked::{ParkedEvent, Refusal};
 use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
 
-/// How long the connection stays without a job, unless receipts are stored.
+/// How long the connection stays open without a job, unless receipts are stored.
 const IDLE: Duration = Duration::from_secs(5);
-/// Before a removal is tried again.
+/// The backoff between attempts to park or to remove events.
 const RETRY: Pauses =
     Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
-/// Most bytes of events that are read at once; one event may have more.
+/// The total size of the events that one job loads. A single event may exceed it.
 const BYTES: usize = 4 << 20;
 
-/// Reads what a session needs to know at its start. `position` is where the source begins.
+/// Reads the summary of the stored events that a session starts with. `position` is where its source begins.
 pub async fn content(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -49,7 +51,7 @@ pub async fn content(
     })
 }
 
-/// Starts the worker for a relay that begins its session with `content`.
+/// Starts the worker for a session that begins at `position` with `content`. `receipts` is `None` if it stores no receipts.
 pub fn start(
     connector: &Connector,
     source: PostgresConfig,
@@ -63,12 +65,13 @@ pub fn start(
     if let Some(barrier) = awaited_barrier(content) {
         durability.on_barrier(barrier);
     }
-    let work = Work { source, holder, position, session, receipts, durability };
-    Store::spawn(|jobs, answers| work.run(jobs, answers))
+    let worker = Work { source, holder, position, session, receipts, durability };
+    Store::spawn(|jobs, answers| worker.run(jobs, answers))
 }
 
 struct Work {
     source: PostgresConfig,
+    /// The proof that this session owns the relay, which every write of parked events checks.
     holder: ParkingHolder,
     /// Where the slot was at the session's start.
     position: Lsn,
@@ -100,12 +103,12 @@ impl Work {
         }
     }
 
-    /// `None` once the session has ended.
+    /// Waits for the next job or durability check. Returns `None` once the session has ended.
     async fn next_task(&mut self, jobs: &mut mpsc::Receiver<StoreJob>) -> Option<Task> {
         let Some(check_at) = self.durability.due_at() else {
             return self.next_job(jobs).await.map(Task::Job);
         };
-        // A check that is due goes first, because a catch-up always has another job.
+        // A check that is due goes first, because another job is always waiting while the relay works off a backlog.
         if check_at <= Instant::now() {
             return Some(Task::CheckDurability);
         }
@@ -115,7 +118,8 @@ impl Work {
         }
     }
 
-    /// Has an answer only if further writes are durable. Otherwise the relay keeps waiting for its stream to pass them.
+    /// Asks the server which writes are durable, and returns an answer if there are new ones. A failure is only logged, because
+    /// the relay also learns this when its stream passes their barriers.
     async fn check_durability(&mut self) -> Option<StoreAnswer> {
         let checked =
             async { durable_position(self.session.get().await?, &self.holder.incarnation).await };
@@ -126,13 +130,15 @@ impl Work {
         self.durability.on_checked(found).map(StoreAnswer::Durable)
     }
 
+    /// Waits for the next job, and meanwhile renews or closes the idle connection. Returns `None` once the session has ended.
     async fn next_job(&mut self, jobs: &mut mpsc::Receiver<StoreJob>) -> Option<StoreJob> {
+        // There is a renewal time only while the connection is open.
         while let Some(renew_at) = self.session.renew_at() {
             let stays_open = self.receipts.is_some();
-            match timeout_at(if stays_open { renew_at } else { Instant::now() + IDLE }, jobs.recv())
-                .await
-            {
+            let deadline = if stays_open { renew_at } else { Instant::now() + IDLE };
+            match timeout_at(deadline, jobs.recv()).await {
                 Ok(job) => return job,
+                // `get` renews the connection. If that fails, the next job tries again.
                 Err(_) if stays_open => drop(self.session.get().await),
                 Err(_) => self.session.close(),
             }
@@ -140,25 +146,27 @@ impl Work {
         jobs.recv().await
     }
 
+    /// Runs one job, and returns its answer if that kind of job has one.
     async fn work(&mut self, job: StoreJob) -> Option<StoreAnswer> {
         let answer = match job {
             StoreJob::Park(events) => self.park(&events).await,
-            StoreJob::Load(firsts, rows) => {
+            StoreJob::Load(page_starts, max_events_per_page) => {
                 let loaded = async {
                     let slot = self.holder.slot.clone();
                     let source = self.source.clone();
                     let session = self.session.get().await?;
-                    parked::load(session, &slot, &source, &firsts, rows, BYTES).await
+                    parked::load(session, &slot, &source, &page_starts, max_events_per_page, BYTES)
+                        .await
                 };
                 StoreAnswer::Loaded(loaded.await)
             }
             StoreJob::Remove(places, dead) => return Some(self.remove(&places, &dead).await),
             StoreJob::Refuse(place, refusal) => {
                 let holder = self.holder.clone();
-                let noted = async {
+                let recorded = async {
                     parked::refuse(self.session.get().await?, &holder, place, &refusal).await
                 };
-                if let Err(failure) = noted.await {
+                if let Err(failure) = recorded.await {
                     debug!(%failure, "cannot record another rejection of a parked event");
                 }
                 return None;
@@ -171,13 +179,14 @@ impl Work {
                 StoreAnswer::Recorded
             }
         };
+
         let (StoreAnswer::Parked(Err(failure))
         | StoreAnswer::Loaded(Err(failure))
         | StoreAnswer::Asked(Err(failure))) = &answer
         else {
             return Some(answer);
         };
-        // What fails on this connection may fail on it again.
+        // The connection itself may be the cause, so the next job opens a new one.
         self.session.close();
         if is_superseded(failure) {
             return Some(StoreAnswer::Fenced(failure.clone()));
@@ -185,8 +194,8 @@ impl Work {
         Some(answer)
     }
 
-    /// Tries until it is certain whether they are in the table: if they were there without anybody's knowledge, a later
-    /// start would send them after newer ones.
+    /// Parks `events`, and retries until it is certain whether they are stored. If they were stored without the relay knowing, a
+    /// later session would send them after newer events of their keys.
     async fn park(&mut self, events: &[ParkedEvent]) -> StoreAnswer {
         sabotage::die_at(Fault::DieBeforeParking);
         let mut tries = 0;
@@ -200,28 +209,35 @@ impl Work {
                     sleep(RETRY.after(tries)).await;
                     tries += 1;
                 }
-                // An earlier attempt may have committed. The next session reads what the table has.
+                // An earlier attempt may have committed. `Fenced` ends the session, and the next one reads what the table has.
                 Err(failure) if tries > 0 => return StoreAnswer::Fenced(failure),
                 parked => {
                     sabotage::die_at(Fault::DieAfterParking);
-                    return StoreAnswer::Parked(parked.map(|ParkedWrite { position, missing }| {
-                        ParkReceipt { missing, barrier: Some(position.into()) }
-                    }));
+                    return StoreAnswer::Parked(parked.map(
+                        |ParkedWrite { position: barrier, missing }| ParkReceipt {
+                            missing,
+                            barrier: Some(barrier.into()),
+                        },
+                    ));
                 }
             }
         }
     }
 
-    /// Tries until it succeeds: what was delivered must not be sent again before what comes later, which waits for
-    /// this.
+    /// Takes the events at `places` out of their queues: those in `dead` become dead letters, and the others, which were
+    /// delivered, are deleted.
+    ///
+    /// It retries until it succeeds or is fenced. The later events of their keys wait for this, because an event that stayed
+    /// stored would be sent again after them.
     async fn remove(&mut self, places: &[Place], dead: &[(Place, Refusal)]) -> StoreAnswer {
-        let is_delivered = |place: &Place| dead.iter().all(|it| it.0 != *place);
+        let is_delivered = |place: &Place| dead.iter().all(|(dead_place, _)| dead_place != place);
         let delivered: Vec<_> = places.iter().copied().filter(is_delivered).collect();
-        let gone = delivered.len();
+        let delivered_count = delivered.len();
         sabotage::die_at(Fault::DieBeforeReturn);
         if sabotage::active(Fault::ReturnEarly) {
-            return StoreAnswer::Removed { events: gone, barrier: None };
+            return StoreAnswer::Removed { events: delivered_count, barrier: None };
         }
+
         let mut tries = 0;
         loop {
             let holder = self.holder.clone();
@@ -230,7 +246,7 @@ impl Work {
                 if let Some(writer) = &self.receipts {
                     writer.before_removal(session, places).await?;
                 }
-                // First, or a crash would leave them in their queues without the later events.
+                // Dead letters come first. Otherwise a crash could leave them queued, to be retried after later events were delivered.
                 for (place, refusal) in dead {
                     parked::bury(session, &holder, *place, refusal).await?;
                 }
@@ -239,8 +255,13 @@ impl Work {
             match removed.await {
                 Ok(position) => {
                     sabotage::die_at(Fault::DieAfterReturn);
-                    self.receipts.iter_mut().for_each(ReceiptWriter::after_removal);
-                    return StoreAnswer::Removed { events: gone, barrier: Some(position.into()) };
+                    if let Some(writer) = &mut self.receipts {
+                        writer.after_removal();
+                    }
+                    return StoreAnswer::Removed {
+                        events: delivered_count,
+                        barrier: Some(position.into()),
+                    };
                 }
                 Err(failure) if is_superseded(&failure) => {
                     return StoreAnswer::Fenced(failure);
@@ -257,6 +278,8 @@ impl Work {
         }
     }
 
+    /// Applies an operator's request. Returns the places of the skipped events or of the heads of the queues to retry, and the
+    /// store's content afterwards.
     async fn ask(&mut self, request: ParkedRequest) -> Result<(Vec<Place>, StoreContent), Failure> {
         let holder = self.holder.clone();
         let position = self.position;
@@ -266,7 +289,9 @@ impl Work {
             ParkedRequest::Retry(filter) => parked::revive(session, &holder, &filter).await?,
             ParkedRequest::Skip { filter, reason, by } => {
                 let places = parked::skip(session, &holder, &filter, &reason, &by).await?;
-                if let Some(writer) = self.receipts.as_mut().filter(|_| !places.is_empty()) {
+                if let Some(writer) = &mut self.receipts
+                    && !places.is_empty()
+                {
                     let skipped = Disposition::new(FinalOutcome::Skipped, Some(by), Some(reason));
                     writer.write_skipped(&mut self.session, &places, &skipped).await?;
                 }
@@ -277,28 +302,31 @@ impl Work {
     }
 }
 
-/// The barrier that the relay will wait for because of this answer.
+/// Returns the barrier that the relay will wait for because of this answer.
 fn barrier_of(answer: &StoreAnswer) -> Option<Position> {
     match answer {
-        StoreAnswer::Parked(Ok(receipt)) => receipt.barrier,
+        StoreAnswer::Parked(Ok(outcome)) => outcome.barrier,
         StoreAnswer::Removed { barrier, .. } => *barrier,
         StoreAnswer::Asked(Ok((_, content))) => awaited_barrier(content),
         _ => None,
     }
 }
 
-/// The content's barrier matters only for stored events that the source delivers again.
+/// Returns the content's barrier if the relay will wait for it. It does so only for the stored events that the source may
+/// deliver again, which `kept` lists.
 fn awaited_barrier(content: &StoreContent) -> Option<Position> {
     if content.kept.is_empty() { None } else { content.barrier }
 }
 
-/// Whether nothing was written for certain: the server has said so itself, and not since it ends the connection.
+/// Whether the write certainly had no effect: the server reported an error other than the end of the connection.
 fn is_certain(failure: &Failure) -> bool {
+    // SQLSTATE class 08 is "connection exception", and 57 is "operator intervention", such as a shutdown.
     let ends_connection = |code: &str| code.starts_with("08") || code.starts_with("57");
-    // A statement that took too long was undone, and may take too long again: somebody has to know.
+    // A statement timeout is in class 57 too, but was rolled back. A retry may time out again, so it must be reported.
     failure.peer_code().is_some_and(|code| code == CANCELED || !ends_connection(code))
 }
 
+/// Whether another session has taken ownership of the relay.
 fn is_superseded(failure: &Failure) -> bool {
     failure.peer_code() == Some(parked::OTHER_HOLDER)
 }
@@ -309,9 +337,16 @@ mod tests {
 
     #[test]
     fn only_an_answer_of_the_server_says_that_nothing_was_written() {
-        let is_certain = |code| is_certain(&Failure::transient("no").code(code));
-        assert!(is_certain("53100") && is_certain("25006") && is_certain(CANCELED));
-        assert!(!is_certain("57P01") && !is_certain("08006"));
-        assert!(!super::is_certain(&Failure::transient("the connection is gone")));
+        let proves_rollback = |code| is_certain(&Failure::transient("no").code(code));
+        let disk_full = "53100";
+        let read_only = "25006";
+        assert!(
+            proves_rollback(disk_full) && proves_rollback(read_only) && proves_rollback(CANCELED)
+        );
+
+        let admin_shutdown = "57P01";
+        let connection_failure = "08006";
+        assert!(!proves_rollback(admin_shutdown) && !proves_rollback(connection_failure));
+        assert!(!is_certain(&Failure::transient("the connection is gone")));
     }
 }

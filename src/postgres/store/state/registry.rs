@@ -1,4 +1,8 @@
-//! The document with one entry per table.
+//! Defines the registry: the part of a relay's state that has one entry per table, and rarely changes. It is stored as JSON in
+//! `pgoutbox.relay`, so the field names must not change.
+//!
+//! The *shared progress* is stored separately, and holds for every table that is not pinned. A table's *order column* is its
+//! identity or serial column, by which reads sort its rows. Its `xid` column has the transaction that inserted each row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,110 +18,126 @@ use crate::primitives::sabotage::{self, Fault};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Registry {
     pub publication: String,
-    /// The names and patterns of every configuration since the last `init --prune`: replicas differ during a rollout.
+    /// The table names of every configuration since the last `init --prune`. They accumulate, because the instances of a relay
+    /// have different configurations during a rollout.
     pub names: BTreeSet<TableName>,
-    /// Regular expressions for schema and table.
+    /// The table patterns of those configurations, each as regular expressions for the schema and for the table.
     pub patterns: BTreeSet<(String, String)>,
     /// The logical message prefixes that were last streamed.
     pub prefixes: Vec<String>,
-    /// By OID.
+    /// The entry of each table that the relay tracks, by its OID.
     pub tables: BTreeMap<u32, Entry>,
-    /// `None` for a relay that has never been sharded.
+    /// The relay's membership in a set of shards, or `None` if it has never been sharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<Membership>,
-    /// `None` while no row needs a receipt.
+    /// The period in which the relay has stored receipts, or `None` while no row needs one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptPeriod>,
     /// The OIDs and names of dropped and pruned tables, until their receipts have expired.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<u32, String>,
-    /// `None` if an earlier release wrote the registry last.
+    /// Whether the relay is configured or a trial, and its sinks. It is `None` if an earlier release wrote the registry last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deployment: Option<Deployment>,
 }
 
-/// A relay's place in a set of shards.
+/// Says which shard of which set a relay is.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Membership {
-    /// The configured `slot`.
+    /// The name of the set, which is the `slot` in the configuration that its shards share.
     pub set: String,
     pub index: u32,
+    /// The number of shards in the set.
     pub of: u32,
-    /// `reshard` has created the relay, but has not handed the outbox over to it.
+    /// Whether `reshard` has created the relay, but has not handed the outbox over to it yet.
     pub is_pending: bool,
     /// The previous set, until its slots and publications are dropped.
     pub replaces: Option<ReplacedSet>,
 }
 
+/// The set of shards that `reshard` has replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ReplacedSet {
+    /// The number of shards that it had.
     pub of: u32,
+    /// Whether they streamed from slots, rather than polled.
     pub has_slots: bool,
 }
 
+/// What the relay has recorded about one outbox table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Entry {
-    /// The name under which its events are parked.
+    /// The name under which the table's events are parked. It is outdated after a rename, until the next session starts.
     pub name: TableName,
-    /// Unless the table is pinned, the shared progress holds as well.
+    /// The rows that are processed in this table. Unless it is pinned, those of the shared progress are processed as well.
     pub progress: Progress,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<Pin>,
+    /// A summary of the catalog rows that put the table in the publication, or `None` if that does not cover it. If the
+    /// summary changes, the slot may have omitted rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// The number of the order column, to which cursors and targets refer.
+    /// The `attnum` of the order column, if there is one. Stored order values refer to this column.
     pub order: Option<i16>,
-    /// See [`Table::xid_number`]. `None` if an earlier release wrote the entry.
+    /// The `attnum` of the `xid` column, or 0 if there is none. It is `None` if an earlier release wrote the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xid_column: Option<i16>,
-    /// The partitions that polling has read and a pattern matches. Any other read that advances `progress` clears them,
-    /// because it may have missed one.
+    /// The polled partitions that a configured pattern would match if they were detached, so that they can then keep their
+    /// progress. Any read other than polling that advances `progress` clears them, because it may have missed one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub partitions: Partitions,
-    /// The OID and name of the table whose partition it was.
+    /// If this table is a detached partition, the OID and name of its former parent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detached_from: Option<(u32, TableName)>,
-    /// The row filter in SQL. It outlives the publication.
+    /// The SQL condition for the rows that are this relay's events. It still applies after the publication is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
-    /// What `filter` hashes, if it is a shard's predicate. It is never replaced by a key that assigns rows differently.
+    /// If `filter` is a shard's predicate, the column and hash function that it uses. It is never replaced by a key that assigns
+    /// rows differently.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<ShardKey>,
-    /// The status column that defines what is published, in place of `progress`.
+    /// The status column by which the table is polled. If this is set, it decides which rows are processed, not `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<Mark>,
-    /// Published rows that were locked when `mark` was adopted, as [`Table::identity`] and [`Table::event_hash`]. They are not sent again.
+    /// The processed rows that could not be marked when polling by `mark` began, because they were locked. They are not sent
+    /// again. Each pair is the text that identifies the row, and a hash of its event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmarked: Vec<(String, String)>,
+    /// The table's latest backfill, for as long as it may have to be repeated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_gap: Option<Box<ClosedGap>>,
-    /// How often `recover` has asked for published rows again.
+    /// How many times `recover` has requested the table's processed rows again, or `None` if it never has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recoveries: Option<u32>,
+    /// Records of the rows that were not sent because of a status such as `failed`. If one of them is later reset to the
+    /// `unsent` value, it must be neither marked nor deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
-    /// `None` while none of its rows needs a receipt.
+    /// The table's receipt horizon, or `None` while none of its rows needs a receipt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub horizon: Option<TableHorizon>,
+    /// The rows that need no receipt because theirs was lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exemptions: Vec<Exemption>,
 }
 
+/// Says why a table is pinned, and how its missed rows will be read.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Pin {
     pub repair: Repair,
     pub reason: String,
-    /// Why the last read failed, with the fix.
+    /// The error message and the fix, if the last read failed.
     pub error: Option<(String, String)>,
+    /// The conditions that limit the backfill. A row must pass all of them.
     pub selections: Vec<Selection>,
-    /// Set once the backfill can start.
+    /// The extent of the backfill. It is `None` until that has been measured, and the backfill cannot start before.
     pub target: Option<Target>,
     /// Replaces the table's progress for some of its partitions or children.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<Inherited>,
 }
 
-/// By OID: the progress of a partition that is being detached, or `None` while that of its table holds.
+/// Maps a partition's OID to the progress at which it left its parent, or to `None` while the parent's progress holds for it.
 pub type Partitions = BTreeMap<u32, Option<Progress>>;
 
 /// The progress of a table that has become a partition or child of another.
@@ -128,45 +148,46 @@ pub struct Inherited {
     pub progress: Progress,
 }
 
-/// What removes a pin, from the least to the most.
+/// The kind of read that removes a pin. If a table is pinned for several reasons, the latest variant in this order applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Repair {
-    /// A polling round from the table's own progress.
+    /// One pass of polling, which starts at the table's own progress.
     Poll,
-    /// A backfill, if it preserves order.
+    /// A backfill, which starts automatically only if it can preserve the order of events.
     Backfill,
-    /// A backfill in any case.
+    /// A backfill that starts even if it cannot preserve that order, as after `recover`.
     Requested,
 }
 
-/// Limits the rows to backfill: an operator's choice, or what an earlier pass has left.
+/// Limits a backfill to the rows that an operator has chosen, or that an interrupted read had not reached.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Selection {
     /// An SQL condition for the rows to send.
     pub condition: String,
-    /// The rows that it applies to; `None` for all.
+    /// The condition applies only to the rows that this progress covers, so it excludes no later row. `None` applies it to all.
     pub scope: Option<Progress>,
 }
 
 /// The extent of a backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Target {
-    /// Holds once the backfill is settled.
+    /// The progress that the table will have once the backfill is settled.
     pub progress: Progress,
-    /// The lowest and highest value of the order column among the rows to send.
+    /// The lowest and highest value of the order column among the rows to send, or `None` if none of them has one.
     pub range: Option<(i64, i64)>,
-    /// Some rows have no order value.
+    /// Whether some rows to send have no order value.
     pub has_unordered: bool,
-    /// Some rows have no `xid`, so an update may have made a published one look new. The rest of its key then follows it.
+    /// Whether each row is followed by all later rows of its key, even processed ones. This is needed if some rows have no `xid`,
+    /// because an update may then make a processed row look new, and its key would end on that old event.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats_keys: bool,
-    /// The writers of all rows within `range` precede this transaction.
+    /// A transaction ID that follows those of all transactions that can have inserted a row within `range`.
     pub writers_before: u64,
     /// The number of rows to send, only for reporting progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
-    /// Moves to the entry when the target is stored.
+    /// The leftovers that were found while measuring. They move to [`TableEntry::leftovers`] when the target is stored.
     #[serde(skip)]
     pub leftovers: Option<Leftovers>,
 }
@@ -174,13 +195,14 @@ pub struct Target {
 impl Registry {
     /// Whether some configuration of the relay reads a table of this name.
     pub fn matches(&self, name: &TableName) -> bool {
-        let fits =
-            |pattern: &str, text: &str| Regex::new(pattern).map_or(true, |it| it.is_match(text));
+        // An invalid pattern matches everything, which errs on the side of keeping rows.
+        let is_match = |pattern: &str, text: &str| {
+            Regex::new(pattern).map_or(true, |regex| regex.is_match(text))
+        };
         self.names.contains(name)
-            || self
-                .patterns
-                .iter()
-                .any(|(schema, table)| fits(schema, &name.schema) && fits(table, &name.table))
+            || self.patterns.iter().any(|(schema, table)| {
+                is_match(schema, &name.schema) && is_match(table, &name.table)
+            })
     }
 
     pub fn add_patterns(&mut self, source: &PostgresConfig) {
@@ -191,7 +213,7 @@ impl Registry {
 }
 
 impl Membership {
-    /// `None` without a slot.
+    /// Returns the membership that `source` configures, or `None` if it has no slot name.
     pub fn of(source: &PostgresConfig, is_pending: bool) -> Option<Self> {
         let set = source.sharding.set.clone()?;
         let Shard { index, of } = source.sharding.own;
@@ -239,7 +261,8 @@ impl Pin {
 }
 
 impl Target {
-    /// The order values that the backfill reads. It leaves later rows to the source, which has them in commit order.
+    /// Returns the first and last order value that the backfill reads. It leaves later rows to the source, which has them in
+    /// commit order.
     pub fn bounds(&self) -> Option<(i64, i64)> {
         let is_unbounded = sabotage::active(Fault::UnboundedBackfill);
         self.range.map(|(first, last)| (first, if is_unbounded { i64::MAX } else { last }))

@@ -1,4 +1,19 @@
-//! Repeats a backfill if the slot then sends one of its rows again, but not the rest of that row's key (rule 16).
+//! Decides when a completed backfill must be repeated, so that every key ends on its newest event.
+//!
+//! After a backfill, the slot may stream some of the same rows again. That stretch of the stream is the *overlap*. The relay
+//! suppresses the duplicates that it remembers, but any other one *rewinds* its key: consumers receive an old event last. This
+//! is harmless if the slot then sends the rest of the key. It may not, if it is lost, or if there was a *publication gap*, a
+//! period in which the publication did not cover the table. The backfill is then repeated.
+//!
+//! | From | Event | To |
+//! |---|---|---|
+//! | | A backfill starts | `Overlapping` |
+//! | `Overlapping` | A key is rewound | `Rewound` |
+//! | `Overlapping`, `Rewound` | A key is rewound by a row from before a publication gap | `MustRepeat` |
+//! | `Rewound` | The slot is lost, replaced or advanced | `MustRepeat` |
+//! | Any | The overlap ends. In `MustRepeat`, the table is pinned again | `Passed`, or the record is removed |
+//!
+//! The transitions for streamed rows are made in `source::progress`.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,26 +23,29 @@ use crate::primitives::sabotage::{self, Fault};
 
 const REASON: &str = "the slot sent only some of its rows again after its backfill";
 
-/// A table's latest backfill, which may have to be repeated.
+/// The record of a table's latest backfill, which has what is needed to repeat it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ClosedGap {
-    /// Where a repeat starts, and which rows it selects.
+    /// The progress from which a repeat starts. At first, this is the table's progress before the backfill.
     pub progress: Progress,
+    /// The pin that caused the backfill. Its `selections` are the SQL conditions that limited the rows to send.
     pub pin: Pin,
-    /// The transaction that published the table again, if its publication had changed.
+    /// The transaction that ended a publication gap by publishing the table again, or `None` if there was no such gap.
     pub closed_by: Option<u64>,
     pub stage: GapStage,
-    /// It began within the overlap of another backfill, whose repeated keys are not suppressed.
+    /// Whether the backfill began within the overlap of an earlier one. Even a remembered duplicate can then rewind its key,
+    /// because the keys that the earlier overlap has rewound are no longer suppressed.
     pub is_nested: bool,
 }
 
-/// Ordered by the need for a repeat. A row waits until its stage is stored.
+/// How close a backfill is to being repeated, in ascending order. A streamed row that raises the stage is not sent until the
+/// new stage is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GapStage {
-    /// The slot has passed the backfill.
+    /// The overlap has ended.
     Passed,
-    /// The slot has repeated none of its rows yet.
+    /// The slot has repeated none of the backfill's rows yet.
     Overlapping,
     /// The slot has repeated a row, and has the rest of that key.
     Rewound,
@@ -42,30 +60,35 @@ impl ClosedGap {
 }
 
 impl State {
-    /// The table's last backfill, while one of its keys is rewound, or a row from before its gap may follow.
+    /// Returns the table's latest backfill if it may still have to be repeated: one of its keys is rewound, or the slot may yet
+    /// send a row from before a publication gap.
     pub fn pending_repeat(&self, oid: u32) -> Option<&ClosedGap> {
-        let gap = self
-            .entry(oid)?
-            .closed_gap
-            .as_deref()
-            .filter(|_| self.checkpoint.source == Source::Slot)?;
-        (gap.stage >= GapStage::Rewound || gap.is_pending() && gap.closed_by.is_some())
-            .then_some(gap)
+        let gap = self.entry(oid)?.closed_gap.as_deref()?;
+        if self.checkpoint.source != Source::Slot {
+            return None;
+        }
+        let is_rewound = gap.stage >= GapStage::Rewound;
+        let overlaps_publication_gap = gap.is_pending() && gap.closed_by.is_some();
+        (is_rewound || overlaps_publication_gap).then_some(gap)
     }
 
-    /// Notes the start of a backfill. `now` is a later snapshot.
+    /// Records the start of the table's backfill. `now` is a snapshot that was taken after `table` was read from the catalog.
     pub fn note_gap(&mut self, table: &Table, now: &PgSnapshot) {
-        let Some(entry) =
-            self.entry(table.oid).filter(|it| it.mark.is_none() && table.order.is_some())
-        else {
+        let Some(entry) = self.entry(table.oid) else { return };
+        let is_polled_by_status_column = entry.mark.is_some();
+        if is_polled_by_status_column || table.order.is_none() {
             return;
-        };
+        }
         let (Some(pin), Source::Slot) = (&entry.pin, self.checkpoint.source) else { return };
-        let writers = table.covered_by.iter().map(|xid| now.whole(*xid));
+
+        // These transactions wrote the catalog rows that publish the table. One that is newer than its progress ended a publication gap.
+        let coverage_xids = table.covered_by.iter().map(|xid| now.whole(*xid));
         let closed_by =
-            writers.filter(|xid| now.sees(*xid) && !entry.progress.snapshot.sees(*xid)).max();
+            coverage_xids.filter(|xid| now.sees(*xid) && !entry.progress.snapshot.sees(*xid)).max();
+
         let is_nested = self.checkpoint.position < self.checkpoint.overlap_until;
         let gap = match entry.closed_gap.as_deref().filter(|it| it.is_pending()) {
+            // A repeat must cover the earlier backfill too, so it keeps that starting point.
             Some(earlier) => ClosedGap {
                 closed_by: closed_by.max(earlier.closed_by),
                 is_nested,
@@ -96,47 +119,58 @@ impl State {
         });
     }
 
-    /// The slot was lost, replaced or advanced, so the tables must complete the keys that it has rewound.
+    /// Records that the slot was lost, replaced or advanced. It will not complete the keys that it has rewound, so their
+    /// backfills must be repeated.
     pub(super) fn interrupt_overlap(&mut self) {
         let streamed = self.checkpoint.progress.clone();
         let gaps = self.registry_mut().tables.values_mut().filter_map(|it| it.closed_gap.as_mut());
-        for gap in gaps.filter(|it| {
-            it.stage == GapStage::Rewound && !sabotage::active(Fault::NeverRepeatBackfill)
-        }) {
+        for gap in gaps {
+            if gap.stage != GapStage::Rewound || sabotage::active(Fault::NeverRepeatBackfill) {
+                continue;
+            }
             gap.stage = GapStage::MustRepeat;
+            // The repeat can omit what the slot has streamed, unless the stream had not passed the publication gap yet.
             if gap.closed_by.is_none_or(|xid| streamed.snapshot.sees(xid)) {
                 gap.progress = gap.progress.max(&streamed);
             }
         }
     }
 
-    /// The slot has sent all that the backfills have read, or is dropped. A publication gap stays known, because a crash can rewind the slot.
+    /// Ends the overlap, because the slot has sent all that the backfills have read, or is being dropped. Each table whose backfill
+    /// must be repeated is pinned at its earlier progress.
     pub fn end_overlap(&mut self) {
         let has_slot = self.checkpoint.source == Source::Slot;
-        let entries = self.registry.tables.iter().filter(|(_, it)| it.pin.is_none() || !has_slot);
-        let gaps = entries.filter_map(|(oid, it)| Some((*oid, it.closed_gap.as_deref()?)));
-        let due: Vec<_> = gaps
-            .filter(|(_, it)| it.is_pending() || !has_slot)
-            .map(|(oid, it)| (oid, it.clone()))
+        // While there is a slot, a table that is pinned again keeps its record for its next backfill.
+        let entries =
+            self.registry.tables.iter().filter(|(_, entry)| entry.pin.is_none() || !has_slot);
+        let gaps = entries.filter_map(|(oid, entry)| Some((*oid, entry.closed_gap.as_deref()?)));
+        let ended: Vec<_> = gaps
+            .filter(|(_, gap)| gap.is_pending() || !has_slot)
+            .map(|(oid, gap)| (oid, gap.clone()))
             .collect();
-        for (oid, gap) in due {
+
+        for (oid, gap) in ended {
             if gap.stage == GapStage::MustRepeat {
                 self.pin(oid, gap.pin.repair, REASON);
-                // The earlier selections must exclude no row that is unpublished now.
-                let published = self.progress(oid);
-                let scoped = |it: &Selection| Selection {
-                    scope: Some(it.scope.as_ref().unwrap_or(&published).min(&published)),
-                    ..it.clone()
+                // A selection applies only to the rows within its scope. That is capped at the current progress, so that the earlier
+                // selections exclude no row that is unprocessed now.
+                let processed = self.progress(oid);
+                let scoped = |selection: &Selection| {
+                    let scope = selection.scope.as_ref().unwrap_or(&processed).min(&processed);
+                    Selection { scope: Some(scope), ..selection.clone() }
                 };
-                self.edit(oid, |entry| entry.progress = published.min(&gap.progress));
+                self.edit(oid, |entry| entry.progress = processed.min(&gap.progress));
                 self.edit_pin(oid, |pin| {
                     pin.selections.extend(gap.pin.selections.iter().map(scoped));
                     pin.inherited.extend(gap.pin.inherited.clone());
                 });
             }
-            // Thousands of new tenants would otherwise each keep one.
-            let kept = (has_slot && gap.closed_by.is_some() && !gap.progress.snapshot.is_empty())
-                .then(|| ClosedGap { stage: GapStage::Passed, ..gap }.into());
+
+            // The record of a publication gap is kept, because a crash can move the slot back into the overlap. That of a table's first
+            // backfill is not, or thousands of new tenant tables would each keep one.
+            let is_first_backfill = gap.progress.snapshot.is_empty();
+            let keeps_record = has_slot && gap.closed_by.is_some() && !is_first_backfill;
+            let kept = keeps_record.then(|| ClosedGap { stage: GapStage::Passed, ..gap }.into());
             self.edit(oid, |entry| entry.closed_gap = kept);
         }
     }

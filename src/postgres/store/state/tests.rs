@@ -1,15 +1,20 @@
+//! Applies random transitions to a [`State`], and checks against a simple model that each table's progress covers exactly
+//! the transactions whose rows were read.
+
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::postgres::table::PgSnapshot;
 
-const TABLES: u32 = 3;
+const TABLE_COUNT: u32 = 3;
 
-/// What a source has really read of one table: everything before `read`, and it has skipped rows since if `has_gap`.
+/// What the source has really read of one table.
 #[derive(Clone, Copy, Default)]
 struct Model {
-    read: u64,
+    /// The rows of all transactions before this ID have been read.
+    read_before: u64,
+    /// Whether later rows were missed, so that `read_before` does not advance with the other tables.
     has_gap: bool,
 }
 
@@ -17,43 +22,60 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn progress_is_exactly_what_was_read(steps in prop::collection::vec((0..7, 0..TABLES), 1..40)) {
+    fn progress_is_exactly_what_was_read(steps in prop::collection::vec((0..7, 0..TABLE_COUNT), 1..40)) {
         let mut state = State::default();
-        state.registry_mut().tables = (0..TABLES).map(|oid| (oid, Entry::default())).collect();
-        let mut models = [Model::default(); TABLES as usize];
+        state.registry_mut().tables = (0..TABLE_COUNT).map(|oid| (oid, Entry::default())).collect();
+        let mut models = [Model::default(); TABLE_COUNT as usize];
+
+        // Each step picks a transition and a table. `now` is the next transaction ID, which starts above the reserved ones.
         for (now, (step, oid)) in (10..).zip(steps) {
-            let (progress, table) = (Progress::of(PgSnapshot::before(now)), oid as usize);
+            let progress = Progress::of(PgSnapshot::before(now));
+            let table = oid as usize;
             match step {
+                // The source misses rows of the table.
                 0 => {
                     state.pin(oid, Repair::Backfill, "a gap");
                     models[table].has_gap = true;
                 }
+                // A backfill ends. A polled table then still has to catch up with the others.
                 1 => {
                     state.backfilled(oid, &progress);
-                    models[table] = Model { read: now, has_gap: state.checkpoint.source == Source::Tables };
+                    let is_polled = state.checkpoint.source == Source::Tables;
+                    models[table] = Model { read_before: now, has_gap: is_polled };
                 }
+                // The table catches up.
                 2 => {
                     state.rejoin(oid, &progress);
-                    models[table] = Model { read: now, has_gap: false };
+                    models[table] = Model { read_before: now, has_gap: false };
                 }
+                // The source changes, which leaves a gap in every table.
                 3 => {
                     match state.checkpoint.source {
                         Source::Slot => state.abandon_slot("a lost slot"),
                         Source::Tables => state.attach_slot(Lsn::new(now)),
                     }
-                    models = models.map(|it| Model { has_gap: true, ..it });
+                    models = models.map(|model| Model { has_gap: true, ..model });
                 }
+                // In three of seven steps, the source reads on in all tables that have no gap.
                 _ => {
                     state.advance(&progress);
-                    models = models.map(|it| if it.has_gap { it } else { Model { read: now, ..it } });
+                    for model in models.iter_mut().filter(|model| !model.has_gap) {
+                        model.read_before = now;
+                    }
                 }
             }
+
+            // A progress covers the transactions before its `horizon`, and those that its snapshot sees.
             for (oid, model) in (0..).zip(models) {
-                prop_assert_eq!(state.progress(oid).horizon, model.read);
-                prop_assert_eq!(state.progress(oid).snapshot.sees(now - 1), model.read == now);
+                prop_assert_eq!(state.progress(oid).horizon, model.read_before);
+                prop_assert_eq!(state.progress(oid).snapshot.sees(now - 1), model.read_before == now);
             }
         }
-        prop_assert_eq!(state.progress(TABLES), Progress::default());
+
+        let unknown_oid = TABLE_COUNT;
+        prop_assert_eq!(state.progress(unknown_oid), Progress::default());
+
+        // The state survives a round trip through JSON.
         let stored = serde_json::to_string(&(&state.checkpoint, &*state.registry)).unwrap();
         let (checkpoint, registry) = serde_json::from_str(&stored).unwrap();
         prop_assert_eq!(State { checkpoint, registry: Arc::new(registry) }, state);
